@@ -37,7 +37,7 @@ mostly ssh's own start and phases that are mostly bytes do not scale alike: a fa
 SECONDS = 900.0
 QUOTA = 2 << 30
 """etcd's own: a larger db wants a larger one."""
-AFTERWARDS = ("finish snapshot", "unlock")
+AFTERWARDS = ("finish snapshot", "unpin images", "unlock")
 """Steps after all endpoints are healthy and the services are back: they are in the phases, not in the total."""
 
 

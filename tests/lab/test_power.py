@@ -23,6 +23,16 @@ UNDONE = [kind for kind in reversed(PHASES) if kinds.TYPES[kind].undo is not not
 """What a rollback takes back, in its order."""
 
 
+def rows(phases: list[StepKind]) -> list[object]:
+    """Each phase on units and on static pods; only pods have images."""
+    return [
+        pytest.param(phase, pods, id=f"{phase}-{'static pods' if pods else 'units'}")
+        for pods in (False, True)
+        for phase in phases
+        if pods or not phase.endswith("images")
+    ]
+
+
 def fenced(world: World) -> None:
     """etcd and what stands on it do not run on any host, although the hosts were booted."""
     time.sleep(3)
@@ -60,8 +70,7 @@ def test_a_host_that_dies_midway_stops_the_run_at_its_barrier(world: World) -> N
 
 
 @pytest.mark.rotates(of=17)
-@pytest.mark.parametrize("pods", [False, True], ids=["units", "static pods"])
-@pytest.mark.parametrize("phase", PHASES)
+@pytest.mark.parametrize(("phase", "pods"), rows(PHASES))
 def test_the_power_fails_in_every_phase(up: Callable[..., World], phase: StepKind, pods: bool) -> None:
     """One host loses its power in the middle of a phase, and the run is taken back: everything is as it was. Then all do,
     every other time the operator's machine as well, and somebody else finishes the run: nothing is lost.
@@ -98,8 +107,7 @@ def _cut_in(world: World, child: Child, phase: str, *hosts: str, operator: bool 
 
 
 @pytest.mark.rotates(of=12)
-@pytest.mark.parametrize("pods", [False, True], ids=["units", "static pods"])
-@pytest.mark.parametrize("phase", UNDONE)
+@pytest.mark.parametrize(("phase", "pods"), rows(UNDONE))
 def test_the_power_fails_in_every_phase_of_a_rollback(up: Callable[..., World], phase: StepKind, pods: bool) -> None:
     """All hosts and the operator's machine lose their power while a phase of a finished run is taken back, and one host again
     while somebody else goes on: in the end everything is as it was.

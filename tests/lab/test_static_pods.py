@@ -182,11 +182,11 @@ def test_what_keeps_a_pod_from_starting_is_said_before_anything_is_moved(pods: W
     pods.lab.ssh("node3", f"ctr -n k8s.io images remove {image}")
     before = pods.fingerprints()
     yes = pods.yes
-    ended = pods.requorum("recover", *yes, codes=(MIDWAY,))
+    ended = pods.requorum("recover", *yes, codes=(REFUSED,))
     assert image in ended.err
     assert "node3" in ended.err
     assert pods.fingerprints() == before
-    pods.requorum("rollback", pods.run_name(), *yes)
+    assert pods.left_over() == []
     pods.lab.ssh("node3", f"ctr -n k8s.io images import {podimages.ETCD_ARCHIVE}")
     pods.lab.ssh(
         "node2",

@@ -97,13 +97,14 @@ class TestKubelet:
         ("quay.io/coreos/etcd:v3.5.16", "3.5.16", "quay.io/coreos/etcd:v3.5.16"),
         ("host:5000/etcd:3.5.15-0@sha256:ab", "3.5.15", "host:5000/etcd@sha256:ab"),
         ("host:5000/etcd@sha256:ab", "", "host:5000/etcd@sha256:ab"),
-        ("etcd:latest", "", "etcd:latest"),
+        ("etcd:latest", "", "docker.io/library/etcd:latest"),
+        ("coreos/etcd", "", "docker.io/coreos/etcd:latest"),
     ],
 )
 def test_images(image: str, version: str, reference: str) -> None:
     """The version by the tag, and the name that a runtime keeps."""
     assert StaticPodDeployment(image=image).version == version
-    assert containers._reference(image) == reference
+    assert containers.reference(image) == reference
 
 
 class TestLogs:

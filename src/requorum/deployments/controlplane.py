@@ -46,6 +46,7 @@ def find(host: Connection, local: Kubelet) -> tuple[ControlPod, ...]:
                     socket=local.socket,
                     fenced_by=parked.fenced_by(host, path),
                     fences=parked.fences(host, path),
+                    images=read.pod.images,
                 )
             )
     return tuple(sorted(pods, key=lambda pod: (PROGRAMS.index(pod.program), pod.manifest)))

@@ -2,6 +2,7 @@
 under which name it knows the host."""
 
 import os
+from collections.abc import Mapping
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
@@ -9,9 +10,10 @@ from typing import Any
 from ruamel.yaml.error import YAMLError
 
 from requorum import plain_yaml
-from requorum.deployments import envfile, parked, settings
+from requorum.deployments import envfile, parked, settings, thresholds
 from requorum.deployments.systemd import unitwords
-from requorum.hosts import files, units
+from requorum.deployments.thresholds import FileSystem, Threshold
+from requorum.hosts import containers, files, images, programs, units
 from requorum.hosts.connection import Connection
 from requorum.hosts.units import Unit
 
@@ -19,19 +21,23 @@ UNIT = "kubelet.service"
 FOLDER = "/etc/kubernetes/manifests"
 """kubeadm's staticPodPath, and Kubespray's."""
 SOCKETS = ("/run/containerd/containerd.sock", "/var/run/crio/crio.sock")
-CONFIG = "/var/lib/kubelet/config.yaml"
+ROOT = "/var/lib/kubelet"
+CONFIG = f"{ROOT}/config.yaml"
+DF_SECONDS = 10.0
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Kubelet:
     """``folder`` is its staticPodPath, ``socket`` its runtime's, ``node`` the name that its pods' names end in, ``node_ip``
-    the address that it was told to have (empty where it looks for one itself)."""
+    the address that it was told to have (empty where it looks for one itself), ``root`` its own folder."""
 
     unit: Unit
     folder: Path
     socket: str
     node: str
     node_ip: str = ""
+    root: str = ROOT
+    thresholds: tuple[Threshold, ...] = ()
 
 
 def read(host: Connection) -> Kubelet:
@@ -50,7 +56,39 @@ def read(host: Connection) -> Kubelet:
         socket="/" + socket.removeprefix("unix:").lstrip("/"),
         node=node.lower(),
         node_ip=flags.get("node-ip", "").partition(",")[0],
+        root=flags.get("root-dir", ROOT),
+        thresholds=thresholds.of(flags, config),
     )
+
+
+def lacks_image(host: Connection, image: str) -> str:
+    """Which image a pod lacks on this host, and what brings it; empty where none is known to, or the runtime is down."""
+    socket = read(host).socket
+    name = "" if host.call(containers.fault_of, socket) else host.call(images.missing, socket, image)
+    return name and f"its image {name} is not on the host (crictl pull, or ctr -n k8s.io images import, brings it)"
+
+
+def disk_pressure(host: Connection, written: Mapping[str, int]) -> str:
+    """What kubelet will do about its disks once so many bytes are ``written`` in some folders; empty where nothing."""
+    local = read(host)
+    store = "/var/lib/containers" if "crio" in local.socket else "/var/lib/docker"
+    if "containerd" in local.socket:
+        store = host.call(images.setting, "root") or "/var/lib/containerd"
+    folders = {thresholds.IMAGES: store, thresholds.NODE: local.root}
+    watched = {signal: disk for signal, folder in folders.items() if (disk := _file_system(host, folder))}
+    by_device = {disk.device: size for folder, size in written.items() if (disk := _file_system(host, folder))}
+    return thresholds.crossed(local.thresholds, watched, by_device)
+
+
+def _file_system(host: Connection, folder: str) -> FileSystem | None:
+    """Where a folder lies, or would lie; None where df does not tell."""
+    path = next((path for path in (Path(folder), *Path(folder).parents) if host.call(files.there, path)), Path("/"))
+    argv = ["df", "-B1", "--output=size,avail,source,target", "--", str(path)]
+    try:
+        size, free, device, mount = host.call(programs.run, argv, seconds=DF_SECONDS).out.splitlines()[1].split(None, 3)
+        return FileSystem(device=device, mount=mount, size=int(size), free=int(free))
+    except (programs.ProgramError, IndexError, ValueError):
+        return None
 
 
 def runs(host: Connection) -> bool:

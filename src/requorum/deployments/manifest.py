@@ -56,11 +56,12 @@ class EtcdPod:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Pod:
-    """Any static pod: its name, and the command line of each of its containers."""
+    """Any static pod: its name, and the command line and the image of each of its containers."""
 
     name: str
     namespace: str
     commands: tuple[tuple[str, ...], ...]
+    images: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -98,6 +99,7 @@ def read_pod(raw: bytes, path: str) -> Pod | None:
         name=str(about.get("name", "")),
         namespace=str(about.get("namespace", "default")),
         commands=tuple(tuple(_argv(container, path)) for container in containers),
+        images=tuple(str(container["image"]) for container in containers if container.get("image")),
     )
 
 

@@ -22,6 +22,7 @@ SENT = (
     "hosts/direct.py",
     "hosts/etcdargs.py",
     "hosts/files.py",
+    "hosts/images.py",
     "hosts/linefile.py",
     "hosts/memberfiles.py",
     "hosts/old_python.py",

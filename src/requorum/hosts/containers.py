@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import contextlib
 import json
-import shlex
 import socket as _sockets
 from collections.abc import Sequence
 from pathlib import Path
@@ -17,29 +16,28 @@ from requorum.errors import RequorumError
 from requorum.hosts import files, programs
 from requorum.hosts.bounds import made_of_parts, part, within
 
-CLIENTS = ("crictl", "ctr")
 FOLDERS = (*programs.PATH.split(":"), "/opt/bin", "/var/lib/rancher/rke2/bin")
 SECONDS = 20.0
 IN_IMAGE = ("/usr/local/bin", "/usr/bin", "/bin")
 """Where images of etcd keep its programs."""
-KEPT = "requorum"
-"""The namespace of containerd in which images lie that must outlast a fence."""
 _BRING = "bring the programs of this version along: --etcd-dir DIR"
 _POD = "io.kubernetes.pod.name"
 _NAMESPACE = "io.kubernetes.pod.namespace"
 _KIND = "io.cri-containerd.kind"
 
 
-def _client(socket: str, among: Sequence[str] = CLIENTS) -> tuple[str, list[str]]:
-    """The first client that is there: its name, and the words that a command of it begins with; empty when none is."""
-    for name in among:
-        path = programs.which(name, FOLDERS)
-        if path is None:
-            continue
-        if name == "crictl":
-            return name, [str(path), f"--runtime-endpoint=unix://{socket}", f"--image-endpoint=unix://{socket}"]
-        return name, [str(path), f"--address={socket}", "--namespace=k8s.io"]
-    return "", []
+def ctr(socket: str, namespace: str = "k8s.io") -> list[str]:
+    """The words that a command of ctr begins with; empty where there is none, or the runtime is not containerd."""
+    path = programs.which("ctr", FOLDERS) if "containerd" in socket else None
+    return [str(path), f"--address={socket}", f"--namespace={namespace}"] if path else []
+
+
+def _client(socket: str) -> tuple[str, list[str]]:
+    """crictl, else ctr: its name, and the words that a command of it begins with; empty when neither is there."""
+    if path := programs.which("crictl", FOLDERS):
+        return "crictl", [str(path), f"--runtime-endpoint=unix://{socket}", f"--image-endpoint=unix://{socket}"]
+    argv = ctr(socket)
+    return "ctr" if argv else "", argv
 
 
 @part
@@ -56,7 +54,8 @@ def refuses(socket: str) -> bool:
     return False
 
 
-def _ask(socket: str, argv: Sequence[str]) -> str:
+def ask(socket: str, argv: Sequence[str]) -> str:
+    """What a client of the runtime prints; raises RequorumError where it fails."""
     if refuses(socket):
         raise RequorumError(f"the container runtime does not answer: nothing listens at {socket}")
     try:
@@ -72,7 +71,7 @@ def fault_of(socket: str) -> str:
     if not name:
         return f"nothing listens at {socket}" if refuses(socket) else ""
     try:
-        _ask(socket, [*argv, "version"])
+        ask(socket, [*argv, "version"])
     except RequorumError as err:
         return err.message
     return ""
@@ -87,18 +86,18 @@ def running(socket: str, namespace: str, pod: str, *, sandbox: bool) -> tuple[st
     if not name:
         return ()
     if name == "crictl":
-        containers = _of_crictl(_ask(socket, [*argv, "ps", "--output=json"]), "containers", namespace, pod)
+        containers = _of_crictl(ask(socket, [*argv, "ps", "--output=json"]), "containers", namespace, pod)
         if sandbox:
             containers += _of_crictl(
-                _ask(socket, [*argv, "pods", "--state=ready", "--output=json"]), "items", namespace, pod
+                ask(socket, [*argv, "pods", "--state=ready", "--output=json"]), "items", namespace, pod
             )
         return tuple(containers)
     labels = {_POD: pod, _NAMESPACE: namespace, **({} if sandbox else {_KIND: "container"})}
     wanted = ",".join(f'labels."{key}"=={value}' for key, value in labels.items())
-    ids = set(_ask(socket, [*argv, "containers", "list", "--quiet", wanted]).split())
+    ids = set(ask(socket, [*argv, "containers", "list", "--quiet", wanted]).split())
     if not ids:
         return ()
-    rows = [line.split() for line in _ask(socket, [*argv, "tasks", "list"]).splitlines()[1:]]
+    rows = [line.split() for line in ask(socket, [*argv, "tasks", "list"]).splitlines()[1:]]
     return tuple(row[0] for row in rows if len(row) == 3 and row[0] in ids and row[2] not in ("STOPPED", "UNKNOWN"))
 
 
@@ -122,8 +121,8 @@ def has_image(socket: str, image: str) -> bool:
     if not name:
         return True
     if name == "ctr":
-        image = _reference(image)
-        return bool(_ask(socket, [*argv, "images", "list", "--quiet", f"name=={image}"]).strip())
+        image = reference(image)
+        return bool(ask(socket, [*argv, "images", "list", "--quiet", f"name=={image}"]).strip())
     if refuses(socket):
         raise RequorumError(f"the container runtime does not answer: nothing listens at {socket}")
     try:
@@ -137,43 +136,15 @@ def has_image(socket: str, image: str) -> bool:
     return True
 
 
-@made_of_parts
-@within(300.0)
-def keep_image(socket: str, image: str) -> None:
-    """Have containerd keep an image that nothing runs for a while: kubelet removes such images from a disk that is rather full.
-    It is known by a second name then, and takes no more room. Does nothing where there is no ctr."""
-    _carry(socket, image, "k8s.io", KEPT)
-
-
-@made_of_parts
-@within(300.0)
-def give_back_image(socket: str, image: str, *, for_good: bool) -> None:
-    """Bring an image back that was kept and is gone; ``for_good``: it is used from now on, and not kept any longer."""
-    name, argv = _client(socket, ("ctr",))
-    if not name or not _ask(socket, [*argv, f"--namespace={KEPT}", "images", "list", "--quiet"]).strip():
-        return
-    if not has_image(socket, image):
-        _carry(socket, image, KEPT, "k8s.io")
-    with contextlib.suppress(programs.ProgramError):
-        if for_good:
-            programs.run([*argv, f"--namespace={KEPT}", "images", "remove", _reference(image)], seconds=SECONDS)
-
-
-def _carry(socket: str, image: str, source: str, target: str) -> None:
-    name, argv = _client(socket, ("ctr",))
-    if not name:
-        return
-    out = shlex.join([*argv, f"--namespace={source}", "images", "export", "-", _reference(image)])
-    into = shlex.join([*argv, f"--namespace={target}", "images", "import", "--no-unpack", "-"])
-    with contextlib.suppress(programs.ProgramError):  # whoever needs the image asks for it by its name afterwards
-        programs.run(["sh", "-c", f"{out} | {into}"], seconds=240.0)
-
-
-def _reference(image: str) -> str:
-    """An image's name as the runtime keeps it: one that is pinned by its digest is kept without its tag."""
+def reference(image: str) -> str:
+    """An image's name as containerd keeps it: with its registry, and with a tag or a digest, never both."""
     name, at, digest = image.partition("@")
-    folder, slash, last = name.rpartition("/")
-    return f"{folder}{slash}{last.partition(':')[0]}@{digest}" if at else image
+    first, slash, _ = name.partition("/")
+    if not slash or not ("." in first or ":" in first or first == "localhost"):
+        name = f"docker.io/{name}" if slash else f"docker.io/library/{name}"
+    folder, _, last = name.rpartition("/")
+    last, _, tag = last.partition(":")
+    return f"{folder}/{last}@{digest}" if at else f"{folder}/{last}:{tag or 'latest'}"
 
 
 @made_of_parts
@@ -183,13 +154,13 @@ def copy_out(socket: str, image: str, names: Sequence[str], folder: Path) -> tup
 
     Raises RequorumError where that does not go: it takes containerd with its ctr.
     """
-    name, argv = _client(socket, ("ctr",))
-    if not name:
+    argv = ctr(socket)
+    if not argv:
         raise RequorumError(f"nothing here can open image {image}: there is no ctr", hint=_BRING)
     view = folder / "image"
     files.make_dir(view)
     try:
-        _mount(socket, argv, _reference(image), view)
+        _mount(socket, argv, reference(image), view)
         return tuple(name for name in names if _copied(view, name, folder))
     finally:
         with contextlib.suppress(programs.ProgramError):
@@ -201,7 +172,7 @@ def _mount(socket: str, argv: Sequence[str], image: str, view: Path) -> None:
     """Mount a view of an image by whichever snapshotter has it unpacked: the runtime's need not be the default one."""
     reason = ""
     try:
-        rows = [line.split() for line in _ask(socket, [*argv, "plugins", "list"]).splitlines()]
+        rows = [line.split() for line in ask(socket, [*argv, "plugins", "list"]).splitlines()]
     except RequorumError as err:
         raise RequorumError(err.message, hint=_BRING) from err
     usable = [row[1] for row in rows if row and row[0] == "io.containerd.snapshotter.v1" and row[-1] == "ok"]

@@ -26,7 +26,7 @@ from requorum.run import alive, execute, fetch, lock, wayout
 from requorum.run import journal as journals
 from requorum.run.context import Context
 from requorum.run.journal import Journal
-from requorum.run.steps import finish_snapshot, join_anew, look_again, restore_beside, start_services
+from requorum.run.steps import finish_snapshot, join_anew, look_again, pin_images, restore_beside, start_services
 from requorum.verdict.decide import decide
 
 
@@ -291,6 +291,7 @@ def _report(journal: Journal, proof: Proof) -> Recovery:
             *proof.warnings,
             *([proof.refuses_writes] if proof.refuses_writes else []),
             *_not_ready(journal),
+            *pin_images.warnings(journal),
             *([f"this state was not saved as a snapshot: {saved.failed}"] if saved and saved.failed else []),
             *(f"{name} was to join anew, and did not: {why}" for name, why in failed.items()),
         ),

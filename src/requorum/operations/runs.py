@@ -15,11 +15,13 @@ from requorum.hosts.everywhere import at_once
 from requorum.operations import hosts, recover
 from requorum.operations.hosts import Where
 from requorum.operations.operator import Operator
+from requorum.procedures import make
 from requorum.procedures.values import PlanMember, snap_work_of, trees_of, wal_work_of, work_of
 from requorum.reports.runs import RunOnHosts, RunRow, Runs
 from requorum.run import fetch, lock, rollback, wayout
 from requorum.run import journal as journals
 from requorum.run.journal import Journal
+from requorum.run.steps import pin_images
 
 
 def known(at: Where) -> Runs:
@@ -104,6 +106,9 @@ def clean_up(run: str, at: Where, operator: Operator, *, without: Sequence[str] 
         operator.gate(f"This removes {what} and the run's snapshots for good.", journal.plan.cluster)
         if not (journal.folder / "plan.json").exists():
             raise UsageError(f"there is no run {run} here")
+        for host in make.with_images(journal.plan):
+            if host.name not in named:
+                pin_images.unpin(journal.connections[host.name], run)
         kept = tuple(_remove(journal, members, journal.connections))
         return Cleaned(run=run, rolled_back=rolled_back, kept=kept, left=named)
 

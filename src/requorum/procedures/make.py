@@ -6,7 +6,7 @@ from dataclasses import replace
 
 from requorum.errors import Refused
 from requorum.procedures import gates, rejoining
-from requorum.procedures.values import Phase, Plan, PlanHost, PlanMember, Step, StepKind
+from requorum.procedures.values import Phase, Plan, PlanHost, PlanMember, Step, StepKind, images_of
 from requorum.survey.evidence import Binaries, DbEvidence, MemberConfig, MemberEvidence, Place, Survey, Unknown
 from requorum.verdict import around, values, versions
 from requorum.verdict.basis import start_loss
@@ -353,6 +353,11 @@ def bring(plan: Plan) -> tuple[PlanMember, ...]:
     return tuple(member for member in plan.started if member.bring_tools)
 
 
+def with_images(plan: Plan) -> tuple[PlanHost, ...]:
+    """The hosts on which static pods are fenced."""
+    return tuple(host for host in plan.hosts if images_of(plan, host))
+
+
 def _hosts(plan: Plan) -> tuple[PlanHost, ...]:
     return tuple(host for host in plan.hosts if host.services or host.pods)
 
@@ -411,6 +416,7 @@ Outline = Sequence[tuple[str, StepKind, object]]
 
 START: Outline = [
     ("lock every member", "lock", _all),
+    ("pin the pods' images, so that kubelet does not delete them", "pin images", with_images),
     ("stop what writes to etcd", "stop services", _hosts),
     ("fence etcd, so that nothing can start it, and stop what runs", "fence", _all),
     ("bring etcd's programs where they are missing", "bring tools", bring),
@@ -428,11 +434,13 @@ START: Outline = [
     ("bring the rest back", "start services", _hosts),
     ("wait until the snapshot is whole", "finish snapshot", None),
     ("give those back whose disks are damaged: set aside, and joined anew from the others", "join anew", _damaged),
+    ("unpin the images", "unpin images", with_images),
     ("unlock", "unlock", _all),
 ]
 
 REBUILD: Outline = [
     ("lock every member", "lock", _all),
+    ("pin the pods' images, so that kubelet does not delete them", "pin images", with_images),
     ("stop what writes to etcd", "stop services", _hosts),
     ("fence etcd, so that nothing can start it, and stop what runs", "fence", _all),
     ("bring etcd's programs where they are missing", "bring tools", bring),
@@ -450,5 +458,6 @@ REBUILD: Outline = [
     ("save a snapshot of what was proven", "save snapshot", None),
     ("bring the rest back", "start services", _hosts),
     ("wait until the snapshot is whole", "finish snapshot", None),
+    ("unpin the images", "unpin images", with_images),
     ("unlock", "unlock", _all),
 ]

@@ -5,7 +5,7 @@ from dataclasses import replace
 
 from requorum.errors import Refused, UsageError
 from requorum.procedures import ahead, gates
-from requorum.procedures.make import Outline, bring, new_plan, planned_member, with_phases
+from requorum.procedures.make import Outline, bring, new_plan, planned_member, with_images, with_phases
 from requorum.procedures.values import Plan, PlanMember
 from requorum.survey.compared import not_compared
 from requorum.survey.evidence import DbEvidence, LiveEvidence, MemberConfig, MemberEvidence, Peer, Survey, Unknown
@@ -215,6 +215,7 @@ def _gate(
 
 REPLACE: Outline = [
     ("lock every member", "lock", _all),
+    ("pin the pods' images, so that kubelet does not delete them", "pin images", with_images),
     ("bring etcd's programs where they are missing", "bring tools", _staying_bare),
     ("save a snapshot first", "save snapshot", None),
     ("wait until it is whole", "finish snapshot", None),
@@ -229,5 +230,6 @@ REPLACE: Outline = [
     ("start it, empty", "start", _new),
     ("wait until it has caught up, and let it vote", "promote", None),
     ("prove", "prove", None),
+    ("unpin the images", "unpin images", with_images),
     ("unlock", "unlock", _all),
 ]

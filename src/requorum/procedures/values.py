@@ -8,6 +8,7 @@ from requorum.verdict.values import Source
 
 StepKind = Literal[
     "lock",
+    "pin images",
     "bring tools",
     "stop services",
     "fence",
@@ -31,6 +32,7 @@ StepKind = Literal[
     "remove member",
     "add learner",
     "promote",
+    "unpin images",
     "unlock",
 ]
 
@@ -75,6 +77,11 @@ class PlanMember:
     bring_tools: bool = False
     moved: bool = False
     rejoins: int = 0
+
+    @property
+    def pod_image(self) -> str:
+        """The image that kubelet runs its etcd from; empty where kubelet does not."""
+        return self.deployment.image if "kubelet.service" in self.deployment.units else ""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -198,6 +205,14 @@ def target_of(plan: Plan, step: Step) -> PlanMember | PlanHost | None:
     if step.host:
         return plan.host(step.host)
     return plan.member(step.member) if step.member else None
+
+
+def images_of(plan: Plan, host: PlanHost) -> tuple[str, ...]:
+    """The images of the static pods that a run fences on a host."""
+    fenced = [member for member in plan.members if member.host == host.name and member.role != "keep"]
+    pods = () if plan.kind == "replace member" else host.pods
+    names = (*(member.pod_image for member in fenced), *(image for pod in pods for image in pod.images))
+    return tuple(dict.fromkeys(filter(None, names)))
 
 
 def work_of(member: PlanMember, run: str) -> str:

@@ -17,6 +17,7 @@ from requorum.run.steps import (
     lock,
     look_again,
     move_in,
+    pin_images,
     preflight,
     promote,
     prove,
@@ -29,12 +30,14 @@ from requorum.run.steps import (
     start_services,
     stop_services,
     unlock,
+    unpin_images,
     wait_for_leader,
 )
 from requorum.run.steptype import StepType
 
 _ALL: tuple[StepType[Any, Any], ...] = (
     lock.STEP,
+    pin_images.STEP,
     stop_services.STEP,
     fence.STEP,
     bring_tools.STEP,
@@ -58,6 +61,7 @@ _ALL: tuple[StepType[Any, Any], ...] = (
     start_services.STEP,
     finish_snapshot.STEP,
     join_anew.STEP,
+    unpin_images.STEP,
     unlock.STEP,
 )
 TYPES: dict[StepKind, StepType[Any, Any]] = {step_type.kind: step_type for step_type in _ALL}

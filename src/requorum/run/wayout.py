@@ -48,6 +48,9 @@ def changed(journal: Journal) -> str:
         return "the run stays finished; the old data is kept"
     moved = kinds.data_moved(journal)
     data = "data was set aside, nothing of it is lost" if moved else "no member's data was changed"
+    fences = [step for phase in journal.plan.phases for step in phase.steps if step.kind == "fence"]
+    if not any(step.id in journal.begun for step in fences):
+        return f"{data}; this run has not fenced etcd yet"
     return f"{data}; etcd is fenced where it was not started"
 
 

@@ -6,7 +6,6 @@ signal to its process: that needs no runtime that answers. What must change befo
 manifest, and the manifest returns only once the data is in place: kubelet would make an empty folder otherwise.
 """
 
-import contextlib
 import time
 from collections.abc import Collection, Mapping, Sequence
 from pathlib import Path
@@ -137,11 +136,7 @@ def fenced_by(host: Connection, deployment: StaticPodDeployment) -> str:
 
 
 def fence(host: Connection, deployment: StaticPodDeployment, run: str) -> None:
-    """Take the manifest, and what copies of it there are, out of kubelet's folder. Where kubelet runs on, it may remove the image
-    that nothing uses now: that is kept."""
-    if deployment.image and kubelet.runs(host):
-        with contextlib.suppress(RequorumError):
-            host.call(containers.keep_image, deployment.socket, deployment.image)
+    """Take the manifest, and what copies of it there are, out of kubelet's folder."""
     for path in deployment.manifests:
         parked.fence(host, Path(path), run)
 
@@ -255,8 +250,6 @@ def forget(_: Connection, __: StaticPodDeployment) -> None:
 def put_back(host: Connection, deployment: StaticPodDeployment, run: str, holder: str = "") -> None:
     """Put the manifests back exactly as they were, by rename, and take the run's fence of kubelet away; where a ``holder`` is
     named they stay out of kubelet's folder, under its fence."""
-    with contextlib.suppress(RequorumError):
-        host.call(containers.give_back_image, deployment.socket, deployment.image, for_good=True)
     for path in (Path(name) for name in deployment.manifests):
         parked.hold(host, path, run, holder) if holder else parked.release(host, path, run)
     if not holder:
@@ -268,7 +261,6 @@ def start(host: Connection, deployment: StaticPodDeployment, _: Path) -> None:
     started anew: it waits longer after each try, and without an API server it does not run a pod whose manifest has changed
     since one that failed (measured, 1.34)."""
     wake_runtime(host, deployment.socket)
-    host.call(containers.give_back_image, deployment.socket, deployment.image, for_good=True)
     kubelet.unfence(host, Path(deployment.manifest), deployment.fenced_by)
     folders = [Path(read_config(host, deployment).data_dir)]
     if kubelet.runs(host) and not host.call(processes.holders_of, folders):
@@ -302,10 +294,7 @@ def fault_of_start(host: Connection, deployment: StaticPodDeployment) -> str:
     data_dir = Path(config.data_dir)
     if host.call(files.there, data_dir) and not host.call(files.may_write, data_dir, deployment.user):
         return f"its pod runs as user {deployment.user}, who may not write to {data_dir} (chown -R puts that right)"
-    host.call(containers.give_back_image, deployment.socket, deployment.image, for_good=False)
-    if not host.call(containers.has_image, deployment.socket, deployment.image):
-        return f"its image {deployment.image} is not on the host (ctr -n k8s.io images import, or pull, brings it)"
-    return reach.fault(host, config)
+    return kubelet.lacks_image(host, deployment.image) or reach.fault(host, config)
 
 
 def dead(host: Connection, deployment: StaticPodDeployment, folders: Sequence[Path]) -> str:

@@ -103,3 +103,4 @@ class ControlPod:
     socket: str
     fenced_by: str = ""
     fences: tuple[str, ...] = ()
+    images: tuple[str, ...] = ()

@@ -6,6 +6,7 @@ from requorum.errors import StoppedMidway
 from requorum.procedures.make import FULL
 from requorum.procedures.values import Plan
 from requorum.run.context import Context
+from requorum.run.steps import pin_images
 from requorum.run.steps.build_source import built as built_in
 from requorum.run.steps.restore_beside import audit_of
 from requorum.run.steptype import StepType
@@ -25,7 +26,8 @@ def by_hand(plan: Plan, _: None) -> tuple[str, ...]:
 
 def do(context: Context, _: None) -> Confirmed:
     """Ask; a no leaves everything as it is, fenced and prepared."""
-    if not context.ask(text(context)):
+    warned = "".join(f"{warning}.\n" for warning in pin_images.warnings(context.journal))
+    if not context.ask(warned + text(context)):
         raise StoppedMidway(
             "not confirmed",
             changed="etcd is fenced, and everything is prepared; no member's data was changed",

@@ -7,6 +7,8 @@ from shlex import quote as q
 
 import msgspec
 
+from requorum.deployments import kubelet
+from requorum.errors import Refused
 from requorum.hosts import files, linefile
 from requorum.hosts.everywhere import at_once
 from requorum.procedures.values import Plan, PlanMember, work_of
@@ -35,6 +37,7 @@ def do(context: Context, member: PlanMember) -> Locked:
     refuse_living(context, [member])
     if context.fresh:
         try_disk(context, member, room_for(context, member))
+        _gate_image(context, member)
     host = context.host(member)
     work = context.work(member)
     host.call(files.make_dir, work)
@@ -45,6 +48,18 @@ def do(context: Context, member: PlanMember) -> Locked:
     lock.act_alone(host, member)
     host.call(linefile.reserve, work / "journal.jsonl", journal.ROOM)
     return Locked(work=str(work))
+
+
+def _gate_image(context: Context, member: PlanMember) -> None:
+    """Raise Refused where a pod that is to be started lacks an image: a registry may be down with the cluster."""
+    if not member.pod_image or member.role in ("keep", "leave fenced"):
+        return
+    if why := kubelet.lacks_image(context.host(member), member.pod_image):
+        raise Refused(
+            f"{member.name} could not start: {why}",
+            changed="nothing was changed",
+            hint="bring it, then type the command again",
+        )
 
 
 def _is_over(context: Context, run: str) -> bool:

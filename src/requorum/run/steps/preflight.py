@@ -10,7 +10,7 @@ from requorum.hosts import files
 from requorum.hosts.connection import Connection
 from requorum.procedures.values import Plan, PlanMember
 from requorum.run.context import Context, still_fenced
-from requorum.run.steps import copy_aside
+from requorum.run.steps import copy_aside, pin_images
 from requorum.run.steptype import StepType
 from requorum.run.trial import START_BYTES, try_disk
 
@@ -33,6 +33,7 @@ def do(context: Context, member: PlanMember) -> Fit:
     try_disk(context, member, START_BYTES)
     if member.role == "start":
         copy_aside.compare(context, member)
+    pin_images.renew(context, context.plan.host(member.host))
     if fault := kinds.of(member.deployment).fault_of_start(host, member.deployment):
         raise RequorumError(f"{member.name} could not start: {fault}", hint="put that right, then resume")
     if member.role == "replace":

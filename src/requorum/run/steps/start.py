@@ -7,6 +7,7 @@ from requorum.deployments import kinds
 from requorum.hosts import processes
 from requorum.procedures.values import Plan, PlanMember
 from requorum.run.context import Context, folders_of
+from requorum.run.steps import pin_images
 from requorum.run.steptype import StepType
 
 APART = 0.7
@@ -30,6 +31,7 @@ def do(context: Context, member: PlanMember) -> Started:
     host = context.host(member)
     if host.call(processes.holders_of, folders_of(member)):
         return Started(already=True)
+    pin_images.renew(context, context.plan.host(member.host))
     kinds.of(member.deployment).start(host, member.deployment, Path(context.tools(member).etcd))
     return Started(already=False)
 

@@ -12,7 +12,7 @@ from requorum.hosts import units
 from requorum.hosts.connection import Connection
 from requorum.procedures.values import Plan, PlanHost
 from requorum.run.context import Context
-from requorum.run.steps import stop_services
+from requorum.run.steps import pin_images, stop_services
 from requorum.run.steptype import StepType
 
 
@@ -44,11 +44,11 @@ def do(context: Context, host: PlanHost) -> Returned:
     wanted = [service.unit for service in reversed(host.services) if service.wanted]
     connection.call(units.start, wanted, wait=True)
     servers = _servers(host)
-    _give_back(connection, servers, own)
+    _give_back(context, host, servers, own)
     # An API server asks the etcd beside it, in kubeadm's layout: where that is to join anew, it waits for that.
     joins = any(member.rejoins and member.host == host.name for member in context.plan.members)
     not_ready = () if joins else why_not_ready(connection, host)
-    _give_back(connection, [pod for pod in host.pods if pod not in servers], own)
+    _give_back(context, host, [pod for pod in host.pods if pod not in servers], own)
     held = _held(connection, host)
     started = [name for name in (*wanted, *(pod.program for pod in host.pods)) if name not in held]
     return Returned(
@@ -75,9 +75,10 @@ def _servers(host: PlanHost) -> list[ControlPod]:
     return [pod for pod in host.pods if pod.program == controlplane.PROGRAMS[0]]
 
 
-def _give_back(connection: Connection, pods: Sequence[ControlPod], runs: Sequence[str]) -> None:
+def _give_back(context: Context, host: PlanHost, pods: Sequence[ControlPod], runs: Sequence[str]) -> None:
+    pin_images.renew(context, host)
     for run in runs:
-        controlplane.give_back(connection, pods, run)
+        controlplane.give_back(context.connections[host.name], pods, run)
 
 
 def _held(connection: Connection, host: PlanHost) -> dict[str, Sequence[str]]:

@@ -1,0 +1,112 @@
+"""Keep kubelet from deleting the images of the pods that are about to be fenced: without a registry nothing would start again."""
+
+import contextlib
+from collections.abc import Iterator
+from dataclasses import dataclass
+from shlex import quote as q
+
+from requorum.deployments import kubelet
+from requorum.errors import RequorumError, Unreachable
+from requorum.hosts import images
+from requorum.hosts.connection import Connection
+from requorum.procedures.values import Plan, PlanHost, images_of
+from requorum.run.context import Context
+from requorum.run.journal import Journal
+from requorum.run.steptype import StepType
+from requorum.run.trial import room_for
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Pinned:
+    """The ``images`` that are pinned; ``pressure`` says which of kubelet's thresholds a disk there crosses, if any."""
+
+    images: tuple[str, ...] = ()
+    pressure: str = ""
+
+
+def by_hand(plan: Plan, host: PlanHost) -> tuple[str, ...]:
+    lines = (f"ctr -n k8s.io images label {q(image)} {images.PIN}=pinned" for image in images_of(plan, host))
+    return (*lines, "# the same for the pause image")
+
+
+def do(context: Context, host: PlanHost) -> Pinned:
+    """Count what the run will write against kubelet's thresholds, and pin."""
+    written = {
+        member.place.data_dir: room_for(context, member) for member in context.members if member.host == host.name
+    }
+    pressure = kubelet.disk_pressure(context.connections[host.name], written)
+    return Pinned(images=_pin(context, host, pressure), pressure=pressure)
+
+
+def renew(context: Context, host: PlanHost) -> None:
+    """Before pods start on a disk under pressure: pin what could not be pinned before, and bring back what is gone."""
+    if pressure := _pressure(context.journal, host):
+        _pin(context, host, pressure)
+
+
+def release(context: Context, host: PlanHost) -> bool:
+    """Unpin, and return True, unless a disk there is under pressure: kubelet may not have made the pods' containers yet, and
+    it is ``requorum cleanup`` that gives the room back."""
+    if _pressure(context.journal, host):
+        renew(context, host)
+        return False
+    unpin(context.connections[host.name], context.plan.run)
+    return True
+
+
+def undo(context: Context, host: PlanHost) -> None:
+    release(context, host)
+
+
+def unpin(connection: Connection, run: str) -> None:
+    """Take a run's pins away on a host."""
+    with _if_the_runtime_answers():
+        connection.call(images.unpin, kubelet.read(connection).socket, run)
+
+
+def warnings(journal: Journal) -> list[str]:
+    """The hosts on which kubelet will begin to make room, and what helps."""
+    return [
+        f"{host.name}: {pinned.pressure}: make room there; "
+        + (
+            f"the images of the pods that this run stops are kept until requorum cleanup {journal.plan.run}"
+            if pinned.images
+            else "the images of the pods that this run stops could not be pinned, and may have to be pulled again"
+        )
+        for host in journal.plan.hosts
+        if (pinned := STEP.of(journal, host.name)) and pinned.pressure
+    ]
+
+
+def _pressure(journal: Journal, host: PlanHost) -> str:
+    return (STEP.of(journal, host.name) or Pinned()).pressure
+
+
+def _pin(context: Context, host: PlanHost, pressure: str) -> tuple[str, ...]:
+    connection, plan = context.connections[host.name], context.plan
+    with _if_the_runtime_answers():
+        socket = kubelet.read(connection).socket
+        return connection.call(images.pin, socket, images_of(plan, host), plan.run, spares=bool(pressure))
+    return ()
+
+
+@contextlib.contextmanager
+def _if_the_runtime_answers() -> Iterator[None]:
+    """One that is down deletes nothing, and is not started for this: kubelet would start etcd on the old disk."""
+    try:
+        yield
+    except Unreachable:
+        raise
+    except RequorumError:
+        return
+
+
+STEP = StepType(
+    kind="pin images",
+    does="keeps kubelet from deleting the images of the pods that are about to be fenced",
+    by_hand=by_hand,
+    do=do,
+    result=Pinned,
+    undo=undo,
+    undoing="unpin the images",
+)

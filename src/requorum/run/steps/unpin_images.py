@@ -1,0 +1,39 @@
+"""Leave the images to kubelet again, now that their pods are back."""
+
+from dataclasses import dataclass
+from shlex import quote as q
+
+from requorum.deployments import kinds
+from requorum.hosts import images
+from requorum.procedures.values import Plan, PlanHost, images_of
+from requorum.run.context import Context
+from requorum.run.steps import pin_images
+from requorum.run.steptype import StepType
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Unpinned:
+    """``kept``: the pins stay until ``requorum cleanup``."""
+
+    kept: bool
+
+
+def by_hand(plan: Plan, host: PlanHost) -> tuple[str, ...]:
+    return tuple(f"ctr -n k8s.io images label {q(image)} {images.PIN}=" for image in images_of(plan, host))
+
+
+def do(context: Context, host: PlanHost) -> Unpinned:
+    """Not where a member stays fenced: kubelet runs without it until it is replaced, which may be days away."""
+    deployments = [member.deployment for member in context.members if member.host == host.name]
+    if any(kinds.of(deployment).fenced_by(context.connections[host.name], deployment) for deployment in deployments):
+        return Unpinned(kept=True)
+    return Unpinned(kept=not pin_images.release(context, host))
+
+
+STEP = StepType(
+    kind="unpin images",
+    does="leaves the images to kubelet again, now that their pods are back",
+    by_hand=by_hand,
+    do=do,
+    result=Unpinned,
+)

@@ -1,0 +1,33 @@
+"""How full a disk may get before kubelet makes room."""
+
+import pytest
+
+from requorum.deployments import thresholds
+from requorum.deployments.thresholds import IMAGES, NODE, FileSystem
+
+GIB = 1 << 30
+EVICTS, COLLECTS = "kubelet deletes unused images and evicts pods", "kubelet deletes unused images"
+
+
+@pytest.mark.parametrize(
+    ("flags", "config", "free", "written", "ending"),
+    [
+        ({}, {}, 20, 4, ""),
+        ({}, {}, 20, 6, f"below 15% {EVICTS}"),
+        ({}, {}, 9, 0, f"below 10% {EVICTS}"),
+        ({}, {"evictionHard": {"memory.available": "1Gi"}}, 9, 0, f"below 15% {COLLECTS}"),
+        ({}, {"evictionHard": {}, "mergeDefaultEvictionSettings": True}, 9, 0, f"below 10% {EVICTS}"),
+        ({}, {"evictionHard": {NODE: "0%", IMAGES: "100%"}, "imageGCHighThresholdPercent": 100}, 1, 0, ""),
+        ({}, {"evictionSoft": {NODE: "30Gi"}}, 31, 2, f"below 30Gi {EVICTS}"),
+        ({"eviction-hard": f"{NODE}<40%"}, {"evictionHard": {NODE: "1%"}}, 39, 0, f"below 40% {EVICTS}"),
+        ({"image-gc-high-threshold": "50"}, {"imageGCHighThresholdPercent": 99}, 49, 0, f"below 50% {COLLECTS}"),
+        ({}, {"evictionHard": {NODE: ["x"]}, "evictionSoft": 3, "imageGCHighThresholdPercent": "y"}, 50, 0, ""),
+    ],
+)
+def test_crossed(flags: dict[str, str], config: dict[str, object], free: int, written: int, ending: str) -> None:
+    """On one disk of 100 GiB; what is written to another does not count."""
+    disk = FileSystem(device="sda", mount="/", size=100 * GIB, free=free * GIB)
+    said = thresholds.crossed(
+        thresholds.of(flags, config), {NODE: disk, IMAGES: disk}, {"sda": written * GIB, "sdb": 99 * GIB}
+    )
+    assert said.partition(", and ")[2] == ending
