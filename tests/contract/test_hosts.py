@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 from requorum.etcd import binaries
-from requorum.hosts import files, linefile, net, openssh, processes, programs, trees
+from requorum.hosts import files, linefile, net, openssh, processes, programs, transfer, trees
 from requorum.hosts.connection import Connection, Here
 from requorum.hosts.openssh import Opener
 from requorum.hosts.shell import Shell
@@ -407,3 +407,18 @@ def test_a_program_that_hangs_is_ended_with_its_children(host: Connection, folde
     while child.exists() and child.read_bytes():
         assert time.monotonic() < deadline, "its child runs on"
         time.sleep(0.02)
+
+
+def test_copies_that_broke_off_at_different_bytes_go_on(folder: Path) -> None:
+    """The one that had come further waits for the other, and nothing is sent twice."""
+    raw = os.urandom(4 * transfer.BLOCK)
+    (folder / "source").write_bytes(raw)
+    arrived = {"behind": 10, "ahead": 3 * transfer.BLOCK}
+    for name, size in arrived.items():
+        files.part_of(folder / name).write_bytes(raw[:size])
+    targets = [(Shell(name, _open), str(folder / name)) for name in arrived]
+    told: list[tuple[str, int]] = []
+    digest = files.sha256_of(folder / "source")
+    transfer.copy(Here(), str(folder / "source"), targets, digest, lambda name, done, _: told.append((name, done)))
+    assert all((folder / name).read_bytes() == raw for name in arrived)
+    assert all(done >= arrived[name] for name, done in told)

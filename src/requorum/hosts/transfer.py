@@ -32,7 +32,7 @@ class _Target:
     host: Connection
     path: Path
     offset: int
-    blocks: "queue.Queue[bytes]" = field(default_factory=lambda: queue.Queue(maxsize=8))
+    blocks: "queue.Queue[bytes | None]" = field(default_factory=lambda: queue.Queue(maxsize=8))
     fault: BaseException | None = None
 
     @property
@@ -134,7 +134,7 @@ def _stream(source: Connection, path: str, size: int, targets: list[_Target], te
                 offset += len(block)
         finally:
             for target in targets:
-                _give(target, b"")
+                _give(target, None)
             for thread in threads:
                 thread.join()
     if offset < size:
@@ -147,8 +147,8 @@ def _stream(source: Connection, path: str, size: int, targets: list[_Target], te
         raise RequorumError(f"{failed[0].host.name}: {first}") from first
 
 
-def _give(target: _Target, block: bytes) -> None:
-    """Hand a block to a target's writer; an empty one ends it. Nothing for one that failed, or does not move."""
+def _give(target: _Target, block: bytes | None) -> None:
+    """Hand a block to a target's writer; None ends it. Nothing for one that failed, or does not move."""
     if target.fault is not None:
         return
     try:
@@ -162,7 +162,7 @@ def _write(target: _Target, size: int, tell: Tell) -> None:
     try:
         with target.host.append_to(str(target.part)) as out:
             _widen(out)
-            while block := target.blocks.get(timeout=STALL_SECONDS * 2):
+            while (block := target.blocks.get(timeout=STALL_SECONDS * 2)) is not None:
                 out.write(block)
                 done += len(block)
                 tell(target.host.name, done, size)
