@@ -12,7 +12,7 @@ from typing import Any
 
 import click
 
-from lab import crictl, etcds, kubernetes, load, network, rootfs, walreaders
+from lab import containerd, crictl, etcds, kubernetes, load, network, roles, rootfs, walreaders
 from lab.lab import Lab
 from lab.options import Options
 from lab.programs import LabError
@@ -60,6 +60,13 @@ def main() -> None:
     show_default=True,
     help="Of Kubernetes.",
 )
+@click.option(
+    "--kubespray",
+    is_flag=False,
+    flag_value=next(iter(roles.TAGS)),
+    metavar="[TAG]",
+    help=f"Have Kubespray's own roles install etcd, etcd-events and kubelet; tried: {', '.join(roles.TAGS)}.",
+)
 @click.option("--control-host", is_flag=True, help="Add a host with the control plane, made by kubeadm, and no etcd.")
 @click.option("--crictl", is_flag=True, help="Put crictl on hosts with a kubelet.")
 @click.option("--engine", type=click.Choice(["podman", "docker"]), help="etcd in a container that its unit starts.")
@@ -67,16 +74,22 @@ def main() -> None:
 @click.option("--snapshot-count", type=int, default=100_000, show_default=True)
 @click.option("--quota", type=int, default=2_147_483_648, show_default=True, help="Of the database, in bytes.")
 @click.option("--etcd-dir", default="", metavar="DIR", help="Where etcd, etcdctl and etcdutl are.")
-def up(name: str, hosts: str, kubernetes_version: str, engine: str | None, **options: Any) -> None:
+def up(
+    name: str, hosts: str, kubernetes_version: str, engine: str | None, kubespray: str | None, **options: Any
+) -> None:
     """Make the hosts and start etcd on them."""
     began = time.monotonic()
-    lab = Lab.up(name, hosts=int(hosts), kubernetes=kubernetes_version, engine=engine or "", **options)
+    if kubespray in roles.TAGS and not options["etcd_dir"]:
+        options["etcd_dir"] = str(etcds.folder_of(roles.TAGS[kubespray]))
+    options |= {"kubernetes": kubernetes_version, "engine": engine or "", "kubespray": kubespray or ""}
+    lab = Lab.up(name, hosts=int(hosts), **options)
     click.echo(f"up in {time.monotonic() - began:.1f} s; every member is healthy", err=True)
     _tell(lab)
 
 
 @main.command()
-def prepare() -> None:
+@click.option("--all", "everything", is_flag=True, help="The newest Kubernetes, containerd 2 and Kubespray as well.")
+def prepare(everything: bool) -> None:
     """Fetch or build what the tests and labs are made of, once: every etcd version, and its own reader of a WAL; with root
     also root file systems, Kubernetes, crictl."""
     for version in etcds.VERSIONS:
@@ -87,6 +100,11 @@ def prepare() -> None:
         for wanted in (Options(), Options(kubeadm=True), *(Options(engine=engine) for engine in rootfs.ENGINES)):
             Lab.prepare(wanted.checked())
         crictl.built()
+    if everything:
+        kubernetes.built(kubernetes.NEWEST)
+        containerd.built()
+        for tag in roles.TAGS:
+            roles.checkout(tag)
 
 
 @main.command()

@@ -7,6 +7,7 @@ from pathlib import Path
 
 from lab import (
     access,
+    containerd,
     containers,
     crictl,
     images,
@@ -38,11 +39,13 @@ def write_shared(layer: Path, options: Options) -> None:
             layer / containers.ARCHIVE.lstrip("/"), containers.image_of(podimages.etcd_version(options)), named, []
         )
         programs = [path for path in programs if path.name == "etcdctl"]
-    for program in () if options.kubeadm else programs:
+    for program in () if options.kubeadm or options.kubespray else programs:
         _copy(program, folder)
     if options.has_kubelet:
         for name in ("kubeadm", "kubelet", "kubectl"):
-            _copy(kubernetes.built(options.kubernetes) / name, layer / "usr/bin")
+            _copy(kubernetes.built(options.kubernetes) / name, folder if options.kubespray else layer / "usr/bin")
+        for name in containerd.PROGRAMS if options.kubernetes == kubernetes.NEWEST else ():
+            _copy(containerd.built() / name, layer / "usr/bin")
     if options.crictl:
         _copy(crictl.built(), folder)
 
@@ -72,6 +75,9 @@ def write_node(root: Path, place: Place, places: Sequence[Place], options: Optio
         if place == nodes[0]:  # the authority that kubeadm signs etcd's certificates with
             _certificates(root, {"ca.crt": pki / "ca.pem", "ca.key": pki / "ca-key.pem"})
         _write_kubelet(root, place, nodes, options, kubeadm.stacked_etcd(options, podimages.etcd_version(options)))
+        return
+    if options.kubespray:
+        _write_kubelet(root, place, places, options, kubeadm.external_etcd(places, options))
         return
     owner = access.ids_of(root, options.user)
     folder = root / CERTIFICATES.lstrip("/")
@@ -121,7 +127,7 @@ def write_control_host(root: Path, place: Place, places: Sequence[Place], option
             f"{kubeadm.CLIENT}.key": pki / f"admin-{place.name}-key.pem",
         },
     )
-    etcd = kubeadm.external_etcd([node for node in places if node.etcd_name])
+    etcd = kubeadm.external_etcd([node for node in places if node.etcd_name], options)
     _write_kubelet(root, place, [place], options, etcd)
 
 
@@ -137,7 +143,7 @@ def _write_kubelet(root: Path, place: Place, places: Sequence[Place], options: O
     """Write what a host has before kubeadm is called there; ``places`` are those of the control plane."""
     configuration = kubeadm.configuration(place, places, options, etcd)
     for path, text in (
-        *kubeadm.kubelet_files().items(),
+        *(() if options.kubespray else kubeadm.kubelet_files().items()),
         (kubeadm.CONFIG, configuration),
         ("/etc/containerd/config.toml", kubeadm.containerd_config(podimages.names(options)["pause"])),
         ("/etc/cni/net.d/10-lab.conflist", kubeadm.network(places.index(place) + 1)),
@@ -146,7 +152,8 @@ def _write_kubelet(root: Path, place: Place, places: Sequence[Place], options: O
         target.parent.mkdir(parents=True, exist_ok=True)
         target.write_text(text)
     _enable(root, "lab-kubelet-host", kubeadm.host_unit())
-    _want(root, "kubelet")
+    if not options.kubespray:
+        _want(root, "kubelet")
 
 
 def let_wal_in(root: Path, options: Options, *, may: bool) -> None:

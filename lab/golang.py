@@ -3,10 +3,12 @@
 import os
 import re
 import shutil
+from collections.abc import Sequence
 from pathlib import Path
 
 from lab import debian
 from lab.programs import LabError, run
+from lab.rootfs import BUILD_SECONDS
 
 NEEDS = (1, 24)
 COMPILER, COMPILER_RELEASE = ("golang-1.24-go", "golang-1.24-src"), "trixie"
@@ -28,6 +30,22 @@ def environment(work: Path) -> tuple[Path, dict[str, str]]:
         "GOBIN": str(work / "programs"),
         "CGO_ENABLED": "0",
     }
+
+
+def build(work: Path, packages: Sequence[str], version: str) -> Path:
+    """Build programs below ``work``, and return their folder. A small module needs them: ``go install`` refuses one whose
+    go.mod replaces others."""
+    go, env = environment(work)
+    module, programs = work / "module", work / "programs"
+    module.mkdir()
+    programs.mkdir()
+    for words in (
+        ["mod", "init", "requorum.invalid/programs"],
+        ["get", *(f"{package}@{version}" for package in packages)],
+        ["build", "-trimpath", "-o", f"{programs}{os.sep}", *packages],
+    ):
+        run([go, "-C", module, *words], seconds=BUILD_SECONDS, env={**env, "GOFLAGS": "-mod=mod -buildvcs=false"})
+    return programs
 
 
 def _go(work: Path) -> Path:

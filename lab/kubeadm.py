@@ -10,7 +10,7 @@ the lab's operator has, too.
 import json
 from collections.abc import Sequence
 
-from lab.kubespray import MAIN, Place
+from lab.kubespray import CERTIFICATES, EVENTS, MAIN, Place
 from lab.options import Options
 
 API_SERVER = "kube-apiserver"
@@ -33,6 +33,14 @@ CERTIFICATE_KEY = "5e" * 32
 POD_SUBNET = "10.244.0.0/16"
 INIT = f"kubeadm init --config {CONFIG} --upload-certs --skip-phases=addon"
 JOIN = f"kubeadm join --config {CONFIG}"
+IN_A_CONTAINER = {
+    "cgroupsPerQOS": False,
+    "enforceNodeAllocatable": ["none"],  # an empty list is left out by kubeadm, and kubelet refuses its default
+    "failCgroupV1": False,
+    "imageGCHighThresholdPercent": 100,
+    "evictionHard": {"imagefs.available": "0%", "nodefs.available": "0%", "memory.available": "0%"},
+}
+"""Of kubelet's configuration."""
 
 
 def configuration(place: Place, places: Sequence[Place], options: Options, etcd: object) -> str:
@@ -44,6 +52,7 @@ def configuration(place: Place, places: Sequence[Place], options: Options, etcd:
         "criSocket": f"unix://{SOCKET}",
         "imagePullPolicy": "IfNotPresent",
         "taints": [],
+        "ignorePreflightErrors": ["SystemVerification"],  # from 1.35 on it refuses version 1 of control groups
         "kubeletExtraArgs": [{"name": "node-ip", "value": place.address}],
     }
     endpoint = {"advertiseAddress": place.address, "bindPort": API_PORT}
@@ -79,17 +88,14 @@ def configuration(place: Place, places: Sequence[Place], options: Options, etcd:
             "controlPlaneEndpoint": f"{first.address}:{API_PORT}",
             "networking": {"podSubnet": POD_SUBNET},
             "etcd": etcd,
+            "apiServer": {"extraArgs": [_events_apart(places)] if options.kubespray else []},
         },
         {
             "apiVersion": "kubelet.config.k8s.io/v1beta1",
             "kind": "KubeletConfiguration",
             "cgroupDriver": "cgroupfs",
-            "cgroupsPerQOS": False,
-            "enforceNodeAllocatable": ["none"],  # an empty list is left out by kubeadm, and kubelet refuses its default
             "failSwapOn": False,
-            "failCgroupV1": False,
-            "imageGCHighThresholdPercent": 100,
-            "evictionHard": {"imagefs.available": "0%", "nodefs.available": "0%", "memory.available": "0%"},
+            **IN_A_CONTAINER,
         },
     )
 
@@ -106,16 +112,18 @@ def stacked_etcd(options: Options, version: str) -> object:
     }
 
 
-def external_etcd(places: Sequence[Place]) -> object:
-    """etcd on hosts of its own."""
-    return {
-        "external": {
-            "endpoints": [f"https://{place.address}:{MAIN.client_port}" for place in places],
-            "caFile": f"{PKI}/ca.crt",
-            "certFile": f"{CLIENT}.crt",
-            "keyFile": f"{CLIENT}.key",
-        }
-    }
+def external_etcd(places: Sequence[Place], options: Options) -> object:
+    """etcd that kubeadm does not run."""
+    files = {"caFile": f"{PKI}/ca.crt", "certFile": f"{CLIENT}.crt", "keyFile": f"{CLIENT}.key"}
+    if options.kubespray:
+        client = f"{CERTIFICATES}/node-{places[0].name}"
+        files = {"caFile": f"{CERTIFICATES}/ca.pem", "certFile": f"{client}.pem", "keyFile": f"{client}-key.pem"}
+    return {"external": {"endpoints": [f"https://{place.address}:{MAIN.client_port}" for place in places], **files}}
+
+
+def _events_apart(places: Sequence[Place]) -> object:
+    servers = ";".join(f"https://{place.address}:{EVENTS.client_port}" for place in places)
+    return {"name": "etcd-servers-overrides", "value": f"/events#{servers}"}
 
 
 def _documents(*documents: object) -> str:

@@ -12,7 +12,9 @@ from lab.rootfs import BUILD_SECONDS, kept, workplace
 
 VERSION = "1.34.4"
 """The newest minor version whose kubelet takes version 1 of control groups without being asked to."""
-VERSIONS = (VERSION,)
+NEWEST = "1.37.2"
+"""Its hosts have containerd 2."""
+VERSIONS = (VERSION, NEWEST)
 """Those that were tried."""
 PROGRAMS = ("kubelet", "kubeadm", "kube-apiserver", "kube-controller-manager", "kube-scheduler", "kubectl")
 MODULE = "k8s.io/kubernetes"

@@ -14,9 +14,9 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from lab import access, certificates, disk, kubeadm, kubernetes, machine, network, options, podimages, rootfs
+from lab import access, certificates, disk, kubeadm, kubernetes, machine, network, options, podimages, roles, rootfs
 from lab.host import IMAGES, ROOTFS, SHARED, Host, hosts_of
-from lab.kubespray import MAIN, Cluster
+from lab.kubespray import CERTIFICATES, MAIN, Cluster
 from lab.options import CONTROL, JUMP, Options
 from lab.programs import LabError, run
 
@@ -68,7 +68,8 @@ class Lab:
         rootfs.install_programs()
         if not wanted.has_kubelet:
             return {ROOTFS: rootfs.built(rootfs.ENGINES.get(wanted.engine, ()))}
-        return {ROOTFS: rootfs.built(rootfs.KUBELET), IMAGES: podimages.layer(wanted)}
+        more = roles.PACKAGES if wanted.kubespray else ()
+        return {ROOTFS: rootfs.built((*rootfs.KUBELET, *more)), IMAGES: podimages.layer(wanted)}
 
     @classmethod
     def load(cls, name: str) -> "Lab":
@@ -141,7 +142,7 @@ class Lab:
     @property
     def api_hosts(self) -> list[str]:
         """The hosts with an API server."""
-        if self.options.kubeadm:
+        if self.options.kubeadm or self.options.kubespray:
             return [host.name for host in self.hosts]
         return [CONTROL] if self.options.control_host else []
 
@@ -160,6 +161,10 @@ class Lab:
         if done.returncode:
             raise LabError(f"kubectl {shlex.join(words)}: {done.stderr.strip()}")
         return str(done.stdout)
+
+    def play(self, *words: str | Path, task_seconds: int = 300) -> str:
+        """What ``ansible-playbook`` prints in the folder of the Kubespray that laid the hosts out; raises LabError."""
+        return roles.play(self.name, self.inventory, self.options.kubespray, words, task_seconds)
 
     def wait_api(self) -> None:
         """Wait until every API server is ready; raises LabError."""
@@ -297,6 +302,8 @@ class Lab:
             for job in jobs:
                 job.result()
         access.write(self.folder, keys, places, self.options)
+        if self.options.kubespray:
+            roles.write(self.folder / SHARED, self.inventory, self.options)
         jump_address = self.host(JUMP).address if self.options.jump else ""
         for host in machines:
             machine.mount(host.machine)
@@ -310,7 +317,12 @@ class Lab:
     def _start(self) -> None:
         """Boot all hosts into a new cluster; from then on their files say that the cluster exists (not kubeadm's)."""
         self.boot()
-        if self.options.kubeadm:
+        if self.options.kubespray:
+            playbook = self.folder / "installation.yml"
+            playbook.write_text(roles.installation(self.options.kubespray))
+            self.play(playbook)
+            shutil.copytree(self.hosts[0].root / CERTIFICATES.lstrip("/"), self.pki, dirs_exist_ok=True)
+        if self.options.kubeadm or self.options.kubespray:
             self._begin_with_kubeadm(self.hosts)
             self.wait_healthy(POD_SECONDS)
             self.wait_api()

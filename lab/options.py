@@ -29,6 +29,7 @@ class Options:
     etcd is a unit on others. ``crictl`` puts that program on the hosts, which else have containerd's ctr alone.
     ``engine``: that runs etcd in a container, as Kubespray's ``etcd_deployment_type: docker`` did.
     ``no_etcdutl``: etcd's image has none, as Kubernetes' images of 3.5.
+    ``kubespray``: the tag whose own roles install etcd, etcd-events and kubelet, below a control plane that kubeadm makes.
     """
 
     hosts: int = 3
@@ -40,6 +41,7 @@ class Options:
     events: bool = False
     kubeadm: bool = False
     kubernetes: str = kubernetes.VERSION
+    kubespray: str = ""
     control_host: bool = False
     crictl: bool = False
     engine: str = ""
@@ -59,6 +61,9 @@ class Options:
             raise LabError(f"the hosts have no user {self.user} to run etcd as", "root or etcd")
         if self.kubeadm and (self.user != "root" or self.wal_dir or self.data_mount or self.events):
             raise LabError("kubeadm has a layout of its own", "leave out the other options of etcd's layout")
+        others = self.kubeadm, self.control_host, self.engine, self.jump, self.wal_dir, self.no_python
+        if self.kubespray and (any(others) or self.user != "root"):
+            raise LabError("Kubespray has a layout of its own", "leave out the other options of etcd's layout")
         if self.control_host and (self.kubeadm or self.jump):
             raise LabError(
                 "the control plane runs beside etcd, or on a host of its own", "--kubeadm, or --control-host"
@@ -79,12 +84,12 @@ class Options:
                     f"{folder} has no {program} to run",
                     "./dev etcd fetches one; --etcd-dir or REQUORUM_TEST_ETCD_DIR names another folder",
                 )
-        return dataclasses.replace(self, etcd_dir=str(folder.resolve()))
+        return dataclasses.replace(self, etcd_dir=str(folder.resolve()), events=self.events or bool(self.kubespray))
 
     @property
     def has_kubelet(self) -> bool:
         """Whether any host has one."""
-        return self.kubeadm or self.control_host
+        return self.kubeadm or self.control_host or bool(self.kubespray)
 
     def save(self, path: Path) -> None:
         """Write the options down."""

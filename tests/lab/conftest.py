@@ -7,9 +7,13 @@ from typing import Any
 
 import pytest
 
+from lab import kubernetes
 from lab.lab import Lab
 
 from .world import World
+
+KUBERNETES = [kubernetes.VERSION, pytest.param(kubernetes.NEWEST, marks=pytest.mark.costly)]
+"""The rows of a test that is run on each version."""
 
 
 @pytest.fixture

@@ -21,7 +21,7 @@ DISCARD = ("--discard-writes", 1_000_000)
 FOLDER = "/etc/kubernetes/manifests"
 
 
-OTHERS = dict(zip(("3.6", "3.7"), etcds.GO, strict=True))
+OTHERS = {version[:3]: version for version in etcds.VERSIONS if version >= "3.6"}
 """The versions that the other tests here do not run; kubeadm gives them other flags than 3.5."""
 
 

@@ -239,6 +239,8 @@ class World:
     @property
     def units(self) -> list[str]:
         """The units of etcd and Kubernetes on a host."""
+        if self.lab.options.kubespray:
+            return ["etcd", "etcd-events", "kubelet"]
         return ["kubelet"] if self.in_pods else ["etcd", *SERVICES]
 
     # -- writers
