@@ -285,16 +285,22 @@ class TestUpgrade:
         warned = [warning for warning in plan.warnings if "own upgrade" in warning]
         assert len(warned) == sum(version.startswith("3.6") for version in versions)
 
+    def test_midway_a_rebuild_is_made_by_the_older_programs(self) -> None:
+        """Wherever the source lies; each member starts with the programs that it has."""
+        those = self.of("3.6.16", "3.5.30", "3.6.16", hole=True)
+        plan = make_plan(those, decide(those), run="r1", tools="/opt/etcd")
+        assert (plan.kind, plan.source_on) == ("rebuild", "m2")
+        assert [member.tools.minor for member in plan.members] == ["3.6", "3.5", "3.6"]
+
     def test_a_rebuild_is_none(self) -> None:
         """Refused, with what to bring where; also where a start as is would do and a source is named."""
-        those = self.of("3.6.16", "3.5.30", "3.6.16", hole=True)
+        those = self.of("3.6.16", "3.6.16", "3.6.16", hole=True)
         verdict = decide(those)
         assert verdict.kind == values.REBUILD
         with pytest.raises(Refused) as err:
             make_plan(those, verdict, run="r1", tools="/opt/etcd")
-        assert "m1 3.6.16, m2 3.5.30, m3 3.6.16" in err.value.message
+        assert "m1 3.6.16, m2 3.6.16, m3 3.6.16" in err.value.message
         assert "put etcd, etcdctl and etcdutl of 3.5 into /opt/bin on host1" in err.value.hint
-        assert "host2" not in err.value.hint
         sound_ones = self.of("3.6.16", "3.6.16", "3.6.16")
         verdict = decide(sound_ones)
         with pytest.raises(Refused, match="another minor version"):

@@ -5,6 +5,7 @@ from collections.abc import Sequence
 from dataclasses import replace
 
 from requorum.errors import Refused
+from requorum.etcd.versions import numbers
 from requorum.procedures import gates, rejoining
 from requorum.procedures.values import Phase, Plan, PlanHost, PlanMember, Step, StepKind, images_of
 from requorum.survey.evidence import Binaries, DbEvidence, MemberConfig, MemberEvidence, Place, Survey, Unknown
@@ -85,9 +86,8 @@ def _tools(evidence: MemberEvidence, survey: Survey, folder: str, run: str) -> B
     assert not isinstance(evidence.place, Unknown)
     if evidence.name in _without_tools(survey):
         folder = f"{evidence.place.work}/{run}/tools"
-    return Binaries(
-        etcd=f"{folder}/etcd", etcdctl=f"{folder}/etcdctl", etcdutl=f"{folder}/etcdutl", version=survey.etcd_version
-    )
+    version = versions.program_of(evidence, survey)
+    return Binaries(etcd=f"{folder}/etcd", etcdctl=f"{folder}/etcdctl", etcdutl=f"{folder}/etcdutl", version=version)
 
 
 def _without_tools(survey: Survey) -> set[str]:
@@ -215,10 +215,12 @@ def _rebuild_plan(
         warnings += _lost_elsewhere(verdict)
     if source.revision < survey.seen_revision:
         warnings.append(seen_warning(survey.seen_revision, source.revision))
-    if bump and not survey.etcdutl_can_bump:
+    bench = _bench_host(survey, members, source)
+    warnings += [f"{finding.subject}: {finding.text}" for finding in versions.upgrades(survey, survey.members)]
+    if bump and not (survey.etcdutl_can_bump and bench.tools.can_bump):
         bump = 0
         warnings.append(
-            f"the revision is not raised with etcd {survey.etcd_version} (from 3.5.10 on it is): restart every Kubernetes "
+            f"the revision is not raised with etcd {bench.tools.version} (from 3.5.10 on it is): restart every Kubernetes "
             f"component, kubelets included, or their caches stay wrong"
         )
     plan = new_plan(survey, verdict, run, tools, members, powered_off)
@@ -226,7 +228,7 @@ def _rebuild_plan(
         plan,
         kind="rebuild",
         source=source,
-        source_on=_bench_host(survey, members, source).name,
+        source_on=bench.name,
         token=f"requorum-{run}",
         bump=bump,
         least_revision=_least_revision(survey, source, bump),
@@ -330,12 +332,16 @@ def _left_alone(survey: Survey) -> tuple[str, ...]:
 
 
 def _bench_host(survey: Survey, members: Sequence[PlanMember], source: Source) -> PlanMember:
-    """The member on whose host the source is opened: where it lies, or where most room is; it takes a Python there."""
+    """The member on whose host the source is opened: where it lies, or where most room is. It takes a Python there, and in the
+    middle of an upgrade the older programs: what the newer ones restore, the older ones cannot open."""
     bare = {host.name for host in survey.hosts if not host.python}
-    able = [member for member in members if member.host not in bare]
+    oldest = min(numbers(member.tools.minor or "0") for member in members)
+    fitting = [member for member in members if numbers(member.tools.minor or "0") == oldest]
+    able = [member for member in fitting if member.host not in bare]
     if not able:
+        which = f" with etcd {fitting[0].tools.minor}" if len(fitting) < len(members) else ""
         raise Refused(
-            "no member's host has a Python: the source cannot be opened there",
+            f"no member's host{which} has a Python: the source cannot be opened there",
             hint="install python3 on one of them, or rebuild from copied data dirs: requorum rebuild DIR… -o FILE",
         )
     return next((member for member in able if member.name == source.member), _roomiest(able, source.host))

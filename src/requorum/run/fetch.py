@@ -133,7 +133,7 @@ def _its_own(plan: Plan, member: PlanMember, told: Told, programs: str) -> PlanM
         return replace(member, tools=told.tools)
     folder = f"{told.place.work}/{plan.run}/tools" if member.bring_tools else programs
     named = {name: f"{folder}/{name}" for name in ("etcd", "etcdctl", "etcdutl")}
-    return replace(member, tools=Binaries(**named, version=plan.etcd_version))
+    return replace(member, tools=Binaries(**named, version=member.tools.version))
 
 
 def _paths(place: Place, deployment: Deployment) -> tuple[object, ...]:

@@ -8,6 +8,7 @@ from requorum.survey.evidence import (
     Binaries,
     DbEvidence,
     MemberEvidence,
+    Place,
     Survey,
     Unknown,
 )
@@ -73,11 +74,14 @@ def upgrades(survey: Survey, members: Sequence[MemberEvidence]) -> list[Finding]
 def refusal(survey: Survey, members: Sequence[MemberEvidence], *, as_is: bool) -> tuple[str, str]:
     """Why the programs at hand must not touch this data, and which to bring where; empty where they may.
 
-    A start ``as_is`` by the next minor version is etcd's own upgrade; a rebuild is never one, and nothing goes back or over
-    two versions at once.
+    A start ``as_is`` by the next minor version is etcd's own upgrade. A rebuild is made with programs of the data's own
+    version, so it takes one member that still has them: the cluster comes back as far upgraded as it was. Nothing goes back,
+    or over two versions at once.
     """
     data = data_minor(members)
-    allowed = (0, 1) if as_is else (0,)
+    able = [member for member in members if isinstance(member.place, Place) and not member.place.obstacle]
+    midway = any(minor_of(program_of(member, survey)) == data for member in able)
+    allowed = (0, 1) if as_is or midway else (0,)
     wrong = [member for member in members if _steps(data, program_of(member, survey)) not in allowed]
     if not wrong:
         return "", ""

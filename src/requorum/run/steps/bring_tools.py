@@ -26,7 +26,7 @@ class Brought:
 
 def by_hand(plan: Plan, member: PlanMember) -> tuple[str, ...]:
     return kinds.by_hand(member.deployment).bring(
-        member.deployment, f"{work_of(member, plan.run)}/tools", plan.etcd_version
+        member.deployment, f"{work_of(member, plan.run)}/tools", member.tools.version
     )
 
 
@@ -35,7 +35,8 @@ def do(context: Context, member: PlanMember) -> Brought:
     host = context.host(member)
     folder = Path(member.tools.folder)
     host.call(files.make_dir, folder)
-    if context.programs is None and member.deployment.image:
+    named = context.programs
+    if member.deployment.image and (named is None or named.minor != member.tools.minor):
         return _out_of_image(context, member)
     donor, theirs = _donor(context)
     for source in (theirs.etcd, theirs.etcdctl, theirs.etcdutl):
@@ -53,15 +54,15 @@ def _out_of_image(context: Context, member: PlanMember) -> Brought:
     image = member.deployment.image
     names = kinds.of(member.deployment).copy_out(host, member.deployment, ("etcd", "etcdctl", "etcdutl"), folder)
     if "etcdutl" not in names and "etcdctl" in names:
-        if versions.numbers(context.plan.etcd_version) >= versions.NO_RESTORE_IN_CTL:
+        if versions.numbers(member.tools.version) >= versions.NO_RESTORE_IN_CTL:
             raise RequorumError(
                 f"image {image} has no etcdutl, and etcdctl of this version restores nothing",
-                hint=f"bring etcd's programs of version {context.plan.etcd_version} along: --etcd-dir DIR",
+                hint=f"bring etcd's programs of version {member.tools.version} along: --etcd-dir DIR",
             )
         host.call(programs.run, ["ln", "-f", folder / "etcdctl", folder / "etcdutl"], seconds=LINK_SECONDS)
     version = host.call(binaries.find, [folder]).version
-    if version.rpartition(".")[0] != context.plan.etcd_version.rpartition(".")[0]:
-        raise RequorumError(f"{image} holds etcd {version}, planned was {context.plan.etcd_version}")
+    if versions.minor_of(version) != member.tools.minor:
+        raise RequorumError(f"{image} holds etcd {version}, planned was {member.tools.version}")
     return Brought(origin=image, version=version)
 
 

@@ -113,12 +113,12 @@ def _parts(context: Context, member: PlanMember) -> tuple[Part, ...]:
 
 
 def _pieces(context: Context) -> tuple[Piece, ...]:
-    """What is replayed of which member's log. One that is only read is brought, also where it is the only one."""
+    """What is replayed of which member's log. The source's own is a piece too where it is opened on another host."""
     source = context.source
-    only_read = source.member in {member.name for member in context.plan.only_read}
-    if source.pieces or source.to_index == source.from_index or not only_read:
+    if source.pieces or source.to_index == source.from_index or source.member in ("", context.plan.source_on):
         return source.pieces
-    return (Piece(member=source.member, first=source.from_index + 1, last=source.to_index, why="it is its own"),)
+    first, last = source.from_index + 1, source.to_index
+    return (Piece(member=source.member, wal_dir=source.wal_dir, first=first, last=last, why="it is its own"),)
 
 
 def _log_of(context: Context, name: str) -> tuple[Connection, str]:
