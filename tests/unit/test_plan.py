@@ -7,6 +7,7 @@ from collections.abc import Sequence
 import pytest
 
 from requorum.deployments.config import MemberConfig
+from requorum.deployments.staticpod.values import StaticPodDeployment
 from requorum.deployments.systemd.values import SystemdDeployment
 from requorum.errors import NoSource, Refused, UsageError
 from requorum.etcd.binaries import Binaries
@@ -450,3 +451,20 @@ def test_programs_that_hang_everywhere() -> None:
         True,
         True,
     ]
+
+
+def test_a_lost_host_among_static_pods_is_only_removed() -> None:
+    """By the operator's word that it is off, and while the others have quorum; kubeadm adds its successor."""
+    live, pod = dataclasses.replace(alive(1), members=peers(1, 2, 3)), StaticPodDeployment(image="etcd:3.5.30-0")
+    up = [dataclasses.replace(sound(n), live=dataclasses.replace(live, member_id=n), deployment=pod) for n in (1, 2)]
+
+    def planned(those: Survey, *off: str) -> Plan:
+        return runbook.written_out(replace_plan(those, decide(those), "m3", run="r1", tools="/opt", powered_off=off))
+
+    plan = planned(survey(*up), "m3")
+    assert kinds(plan)[1:-1] == ["save snapshot", "finish snapshot", "the operator's word", "remove member", "prove"]
+    assert (plan.replaces, "kubeadm join" in plan.warnings[0]) == (3, True)
+    with pytest.raises(UsageError):
+        planned(survey(*up))
+    with pytest.raises(Refused, match="1 of 3 voters"):
+        planned(survey(up[0]), "m3")

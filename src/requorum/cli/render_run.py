@@ -20,7 +20,7 @@ def planned(found: Planned, *, wide: bool = False, commands: bool = False) -> No
         out.print(*runbook.as_text(plan).split("\n"), sep="\n", soft_wrap=True)
     else:
         how = (
-            f"requorum member replace {plan.replaced.name} --dry-run"
+            f"requorum member replace {plan.lost or plan.replaced.name} --dry-run"
             if plan.kind == "replace member"
             else "requorum plan"
         )

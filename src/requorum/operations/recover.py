@@ -298,7 +298,7 @@ def _report(journal: Journal, proof: Proof) -> Recovery:
         left_fenced=tuple(
             LeftFenced(member=member.name, why=failed.get(member.name, member.why))
             for member in plan.members
-            if (member.role == "left out" and not (plan.kind == "replace member" and member is plan.replaced))
+            if (member.role == "left out" and not (plan.adds_member and member is plan.replaced))
             or (member.role == "leave fenced" and (not member.rejoins or member.name in failed))
         ),
     )

@@ -63,7 +63,15 @@ def roll_back(
             undone=undone,
             set_aside_writes=max(since, 0),
             left=tuple(PartLeft(host=host, why=why) for host, why in left.items()),
+            removed=_removed(context),
         )
+
+
+def _removed(context: Context) -> str:
+    """The member that a run has begun to remove: etcd takes none back."""
+    plan = context.plan
+    steps = [step.id for phase in plan.phases for step in phase.steps if step.kind == "remove member"]
+    return plan.lost or plan.replaced.name if any(step in context.journal.begun for step in steps) else ""
 
 
 def _gate(context: Context, operator: Operator, since: int, discard_writes: int) -> None:

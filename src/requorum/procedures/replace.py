@@ -35,8 +35,14 @@ def replace_plan(
             )
     listed = _listed(live)
     old = next((peer for peer in listed if peer.name == name), None)
+    members = [planned_member(member, "keep", "", survey, tools, run) for member in live]
+    if not on and all(member.pod_image for member in members) and _is_lost(survey, name, powered_off):
+        _gate_quorum(listed, live, old, name)
+        plan = new_plan(survey, verdict, run, tools, tuple(members), tuple(powered_off))
+        return _removal(replace(plan, least_revision=_revision(live)), name, old, listed)
     target = _target(survey, name, on, listed)
-    _gate(survey, listed, live, old, target, name, on, powered_off)
+    _gate_quorum(listed, live, old, name)
+    _gate(survey, listed, old, target, name, on, powered_off)
     why, hint = hazards.refusal(survey, [target])
     if why:
         raise Refused(why, hint=hint)
@@ -47,7 +53,6 @@ def replace_plan(
     urls = target.config.peer_urls
     joins = [f"{peer.name}={url}" for peer in stay for url in peer.peer_urls if peer.name]
     joins += [f"{target.config.name}={url}" for url in urls]
-    members = [planned_member(member, "keep", "", survey, tools, run) for member in live]
     members.append(planned_member(target, "replace", why_down(survey, name), survey, tools, run))
     plan = replace(
         new_plan(survey, verdict, run, tools, tuple(members), tuple(powered_off)),
@@ -56,9 +61,45 @@ def replace_plan(
         replaces=old.id if old else 0,
         joins=",".join(joins),
         warnings=(*_moved(name, on, target), *_unknown_disk(survey, name)),
-        least_revision=max(member.live.revision for member in live if isinstance(member.live, LiveEvidence)),
+        least_revision=_revision(live),
     )
     return with_phases(plan, REPLACE)
+
+
+def _revision(live: Sequence[MemberEvidence]) -> int:
+    return max(member.live.revision for member in live if isinstance(member.live, LiveEvidence))
+
+
+def _is_lost(survey: Survey, name: str, powered_off: Sequence[str]) -> bool:
+    """Whether a host among static pods is off, or has nothing of the control plane any more. Only kubeadm can give it
+    certificates and manifests, and its join fails while a member that is down is listed (phase check-etcd)."""
+    bare = {host.name for host in survey.hosts if not (host.pods or host.fault or host.unreachable)}
+    seen = next((member for member in survey.members if member.name == name), None)
+    if seen is None or not seen.reachable:
+        return name in powered_off
+    return seen.absent and seen.host in bare
+
+
+def _removal(plan: Plan, name: str, old: Peer | None, listed: Sequence[Peer]) -> Plan:
+    """The plan that makes way for ``kubeadm join``."""
+    join = (
+        f"kubectl delete node {name}; on {plan.speaker.host}: kubeadm token create --print-join-command --certificate-key "
+        f"$(kubeadm init phase upload-certs --upload-certs | tail -1); then type the kubeadm join that it prints on the new host"
+    )
+    if old is None:
+        raise Refused(f"the cluster has no member {name} to remove, and only kubeadm can set its host up", hint=join)
+    plan = replace(
+        plan,
+        kind="replace member",
+        summary=f"remove {name}, whose host is lost",
+        lost=name,
+        replaces=old.id,
+        joins=",".join(
+            f"{peer.name}={url}" for peer in listed if peer is not old and peer.name for url in peer.peer_urls
+        ),
+        warnings=(f"{name} is removed only, and the cluster is one member short until a host joins: {join}",),
+    )
+    return with_phases(plan, REMOVE)
 
 
 def _unknown_disk(survey: Survey, name: str) -> tuple[str, ...]:
@@ -157,16 +198,7 @@ def why_down(survey: Survey, name: str) -> str:
     return member.live.unknown if isinstance(member.live, Unknown) else "it serves"
 
 
-def _gate(
-    survey: Survey,
-    listed: Sequence[Peer],
-    live: Sequence[MemberEvidence],
-    old: Peer | None,
-    target: MemberEvidence,
-    name: str,
-    on: str,
-    powered_off: Sequence[str],
-) -> None:
+def _gate_quorum(listed: Sequence[Peer], live: Sequence[MemberEvidence], old: Peer | None, name: str) -> None:
     voters = [peer for peer in listed if not peer.learner]
     alive = {member.live.member_id for member in live if isinstance(member.live, LiveEvidence)}
     serving = [peer for peer in voters if peer.id in alive]
@@ -178,6 +210,17 @@ def _gate(
     left = len(voters) - (1 if old is not None and not old.learner else 0)
     if left < 1 or len(serving) < majority(left):
         raise Refused(f"without {name} {len(serving)} of {left} voters would serve: quorum would be lost")
+
+
+def _gate(
+    survey: Survey,
+    listed: Sequence[Peer],
+    old: Peer | None,
+    target: MemberEvidence,
+    name: str,
+    on: str,
+    powered_off: Sequence[str],
+) -> None:
     others = [peer for peer in listed if peer.learner and peer is not old]
     if others:
         names = ", ".join(peer.name or f"{peer.id:x}" for peer in others)
@@ -233,3 +276,8 @@ REPLACE: Outline = [
     ("unpin the images", "unpin images", with_images),
     ("unlock", "unlock", _all),
 ]
+
+REMOVE: Outline = [
+    phase for phase in REPLACE if phase[2] not in (_new, _new_bare) and phase[1] not in ("add learner", "promote")
+]
+"""A replacement without all that concerns the new member."""

@@ -124,6 +124,8 @@ class Plan:
     have been acknowledged writes that no disk shows; empty when there were none. ``dangers`` are the survey's findings of
     danger when the plan was made; None in a plan of a version that did not write them down. ``seen_revision`` is one that
     the operator knows to have been served. ``full``: a db has used up its quota, so room is made before the end.
+
+    ``lost`` names a member that a replacement only removes, because kubeadm adds its successor: none is ``replaced`` then.
     """
 
     schema: Literal["requorum/Plan/v1"] = "requorum/Plan/v1"
@@ -157,6 +159,12 @@ class Plan:
     seen_revision: int = 0
     only_read: tuple[PlanMember, ...] = ()
     full: bool = False
+    lost: str = ""
+
+    @property
+    def adds_member(self) -> bool:
+        """Whether there is a member that is :attr:`replaced`."""
+        return self.kind == "replace member" and not self.lost
 
     @property
     def replaced(self) -> PlanMember:

@@ -45,7 +45,7 @@ def refusal(plan: Plan, hosts: Collection[str], *, moved: bool, led: bool) -> st
     every = len(run) + len(_down_before(plan))
     if len(left) * 2 <= every:
         return f"without {names} only {len(left)} of {every} members are left, which is no majority"
-    if plan.kind == "replace member" and not led and plan.replaced.host in hosts:
+    if plan.adds_member and not led and plan.replaced.host in hosts:
         return f"{plan.replaced.name} is the member that is replaced"
     first = [member.name for member in run if member.name in plan.first and member not in left]
     if plan.kind == "start as is" and moved and first and not led:

@@ -57,13 +57,17 @@ class PartLeft:
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Rollback:
     """How many steps were undone, and how many writes accepted since the recovery went out of service. What is ``left`` is done
-    by the same command later."""
+    by the same command later.
+
+    ``removed`` names a member whose removal had begun, which nothing undoes.
+    """
 
     schema: str = "requorum/Rollback/v1"
     run: str
     undone: int
     set_aside_writes: int
     left: tuple[PartLeft, ...] = ()
+    removed: str = ""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -27,8 +27,10 @@ async def roll_back(context: Context, progress: execute.Progress) -> tuple[int, 
     journal, plan = context.journal, context.plan
     if journal.state == journals.ROLLED_BACK:
         raise UsageError(f"run {plan.run} was rolled back already")
+    if plan.lost and journal.state == journals.FINISHED:
+        raise Refused(f"{plan.lost} was removed, and etcd takes no member back", hint="kubeadm join adds a new one")
     # A promotion may take effect late, when a part was taken back already: then the new member is removed although it votes.
-    if plan.kind == "replace member" and journal.state != journals.ROLLING_BACK and _votes(context):
+    if plan.adds_member and journal.state != journals.ROLLING_BACK and _votes(context):
         finish = "" if journal.state == journals.FINISHED else f"{wayout.hint_votes(journal, [*journal.absent])}; "
         raise Refused(
             f"{plan.replaced.name} was replaced and votes: there is nothing to go back to",

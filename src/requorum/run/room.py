@@ -49,7 +49,7 @@ def make(context: Context, members: Sequence[Asked], proof: Proof) -> tuple[str,
             for old, row in zip(full, after, strict=True)
         ]
         for row in _full(context, after):
-            if context.plan.kind == "replace member" and row.member != context.plan.replaced.name:
+            if context.plan.lost or (context.plan.adds_member and row.member != context.plan.replaced.name):
                 return ()
             quota = -(-SPARE * row.db_size // _MIB) * _MIB
             _raise_quota(context, asked[row.member], quota)
@@ -68,9 +68,7 @@ def make(context: Context, members: Sequence[Asked], proof: Proof) -> tuple[str,
 def _comes(context: Context, proof: Proof) -> bool:
     """Whether the alarm is about to be raised: a new member has replayed more than its quota, and tells the others a moment
     later (quotaApplierV3 in apply.go)."""
-    new = [
-        row for row in proof.rows if context.plan.kind == "replace member" and row.member == context.plan.replaced.name
-    ]
+    new = [row for row in proof.rows if context.plan.adds_member and row.member == context.plan.replaced.name]
     return not proof.alarms and bool(_full(context, new, share=1.0))
 
 

@@ -46,6 +46,8 @@ def changed(journal: Journal) -> str:
         return "nothing is lost: old and new data are both kept"
     if journal.state == journals.FINISHED:
         return "the run stays finished; the old data is kept"
+    if journal.plan.lost:
+        return "no member's data was changed, and nothing is fenced"
     moved = kinds.data_moved(journal)
     data = "data was set aside, nothing of it is lost" if moved else "no member's data was changed"
     fences = [step for phase in journal.plan.phases for step in phase.steps if step.kind == "fence"]
@@ -108,7 +110,9 @@ def hint(journal: Journal, gone: Collection[str] = (), unwritable: Collection[st
     if not why_not_without(journal, gone):
         without = "".join(f" --without {host}" for host in gone)
         return f"{once}; else {on}{without} goes on with the others, or {back}"
-    quorum_holds = journal.plan.kind == "replace member" and (journal.plan.replaced.host in gone or unwritable)
+    quorum_holds = journal.plan.kind == "replace member" and (
+        unwritable or (journal.plan.adds_member and journal.plan.replaced.host in gone)
+    )
     if len(left) * 2 > len(journal.plan.members) and not quorum_holds:
         flags = "".join(f" --{'without' if host in unwritable else 'powered-off'} {host}" for host in gone)
         return f"{once}; else {back}, and requorum recover{flags} then begins anew with the others"

@@ -39,6 +39,11 @@ def do(context: Context, _: None) -> Confirmed:
 def text(context: Context) -> str:
     """What will happen now, and what will be lost."""
     plan = context.plan
+    if plan.lost:
+        return (
+            f"A snapshot is saved. {plan.lost} is removed from the cluster for good, so that kubeadm can join a host in its "
+            f"place; quorum holds throughout. Its disk was not read, and is not touched."
+        )
     if plan.kind == "replace member":
         return (
             f"Everything is checked, and a snapshot is saved. {plan.replaced.name} ({plan.replaced.why}) is removed, its "
