@@ -8,10 +8,13 @@ from typing import Any
 import pytest
 from ruamel.yaml import YAML
 
+from lab import etcds, images, kubeadm, kubernetes, podimages
+
 from . import wrecks
+from .conftest import KUBERNETES
 from .world import MANIFESTS, World, fails_to_start
 
-pytestmark = [pytest.mark.etcd, pytest.mark.timeout(1200), pytest.mark.rotates(of=2, together=True)]
+pytestmark = [pytest.mark.etcd, pytest.mark.timeout(1200), pytest.mark.rotates(of=4, together=True)]
 
 DONE, WITH_WARNINGS = 0, 3
 BATCH = 40
@@ -116,11 +119,25 @@ def names(told: list[dict[str, Any]]) -> set[str]:
     return {event["object"]["metadata"]["name"] for event in told if event["type"] == "ADDED"}
 
 
-def test_api_servers_beside_etcd(up: Callable[..., World]) -> None:
+def leaders(world: World) -> set[str]:
+    """The processes that hold the leases of controller manager and scheduler."""
+    holders = "-o=jsonpath={.items[*].spec.holderIdentity}"
+    return set(world.lab.kubectl("get", "leases", "-n", "kube-system", *kubeadm.CONTROLLERS, holders).split())
+
+
+def made_by(up: Callable[..., World], version: str) -> World:
+    """Three hosts as a version of kubeadm makes them, with the minor version of etcd that it comes with."""
+    etcd = {kubernetes.VERSION: "3.6.16", kubernetes.NEWEST: "3.7.3"}[version]
+    return up(kubeadm=True, kubernetes=version, etcd_dir=str(etcds.folder_of(etcd)))
+
+
+@pytest.mark.parametrize("version", KUBERNETES)
+def test_api_servers_beside_etcd(up: Callable[..., World], version: str) -> None:
     """Rebuilt without a loss: revisions go on. Rebuilt from a snapshot: revisions are raised, and a client is
     told to list again. What may hinder Kubernetes is pointed out; its API servers are ready when the run ends."""
-    world = up(kubeadm=True)
+    world = made_by(up, version)
     deploy(world)
+    led = leaders(world)
     first = written(world, "node1", "first")
     world.lab.kubectl("create", "-f", "-", host="node2", given=WEBHOOK)
     world.lab.etcdctl("put", "/registry/masterleases/10.9.8.7", "x", hosts=["node1"])
@@ -141,6 +158,8 @@ def test_api_servers_beside_etcd(up: Callable[..., World]) -> None:
     told = watched(world, "node3", max(listed(world, "node3").values()))
     assert not relist(told)
     works(world, 4)
+    assert len(leaders(world) - led) == 2
+    assert "requorum" not in world.lab.ssh("node1", "ctr -n k8s.io images list"), "no pin is left"
 
     snapshot = f"{report['snapshot']['host']}:{report['snapshot']['path']}"
     world.lab.cut()
@@ -194,3 +213,75 @@ def test_api_server_on_another_host(up: Callable[..., World]) -> None:
     assert world.left_over() == []
     assert len(list(folder.iterdir())) == 3
     assert not folder.with_name("manifests.requorum").exists()
+
+
+def members_agree(world: World) -> None:
+    """Every host is a voter, its manifest names no other members, and kubeadm finds it by the annotation of its pod."""
+    members = world.lab.etcdctl("member", "list")["members"]
+    assert sorted(member["name"] for member in members if not member.get("isLearner")) == list(world.disks)
+    peers = {f"{member['name']}={member['peerURLs'][0]}" for member in members}
+    for host in world.hosts:
+        pod = YAML(typ="safe", pure=True).load((host.root / MANIFESTS / "etcd.yaml").read_text())
+        flags = dict(word.split("=", 1) for word in pod["spec"]["containers"][0]["command"][1:])
+        assert set(flags["--initial-cluster"].split(",")) == peers
+        assert flags["--initial-cluster-state"] == "existing"
+        annotated = pod["metadata"]["annotations"]["kubeadm.kubernetes.io/etcd.advertise-client-urls"]
+        assert annotated == world.lab.endpoints[host.name]
+
+
+@pytest.mark.parametrize("version", KUBERNETES)
+def test_a_lost_host_joins_again(up: Callable[..., World], version: str) -> None:
+    """A host is installed anew, and its member is still listed. Once that is removed, kubeadm joins the host."""
+    world = made_by(up, version)
+    deploy(world)
+    first = written(world, "node1", "first")
+    configuration = ["get", "configmap", "-n", "kube-system", "kubeadm-config", "-o=jsonpath={.data}"]
+    before = world.lab.kubectl(*configuration)
+    fails_to_start(world)
+    world.whole(world.recover())
+    members_agree(world)
+    world.lab.ssh("node3", "kubeadm reset --force --skip-phases=remove-etcd-member; rm -r /var/lib/etcd*", timeout=180)
+    ended = world.requorum("member", "replace", "node3", *world.yes, codes=(WITH_WARNINGS,))
+    assert "kubeadm join" in ended.out + ended.err
+    world.lab.kubectl("delete", "node", "node3")
+    world.lab.ssh("node3", kubeadm.JOIN, timeout=400)
+    world.lab.wait_api()
+    members_agree(world)
+    assert world.lab.kubectl(*configuration) == before
+    assert listed(world, "node3").items() >= first.items()
+    works(world, 3)
+    world.audited()
+
+
+def test_kubeadm_upgrades_etcd_and_the_power_fails_midway(up: Callable[..., World]) -> None:
+    """kubeadm has taken one host from 3.5 to 3.6 when every log is damaged. After the rebuild it takes the other two."""
+    world, new = up(kubeadm=True), "3.6.16"
+    first = written(world, "node1", "first")
+    programs = {f"/usr/local/bin/{path.name}": path for path in etcds.folder_of(new).iterdir()}
+    name = podimages.names(world.lab.options)["etcd"]
+    old = podimages.etcd_version(world.lab.options)
+    for host in world.hosts:
+        images.write(host.root / "root/etcd.tar", name.replace(old, new), programs, ["etcd"])
+        world.lab.ssh(host.name, f"ctr -n k8s.io images import --snapshotter {kubeadm.SNAPSHOTTER} /root/etcd.tar")
+    stored = world.lab.kubectl("get", "configmap", "-n", "kube-system", "kubeadm-config", "-o", "json")
+    world.lab.kubectl("replace", "-f", "-", given=json.loads(stored.replace(old, new)))
+    upgrade = "kubeadm upgrade node phase control-plane --certificate-renewal=false"
+
+    def versions() -> list[str]:
+        return [row["Status"]["version"] for row in world.lab.etcdctl("endpoint", "status")]
+
+    world.lab.ssh("node2", upgrade, timeout=400)
+    fails_to_start(world)
+    report = world.recover(codes=(WITH_WARNINGS,))
+    assert (report["verdict"], report["predicted_lost_max"]) == ("rebuild", 0)
+    world.whole(report)
+    assert versions() == [old, new, old]
+    members_agree(world)
+    for later in ("node3", "node1"):
+        world.lab.ssh(later, upgrade, timeout=400)
+    world.lab.wait_api()
+    assert versions() == [new] * 3
+    assert listed(world, "node1").items() >= first.items()
+    world.audited()
+    checked = world.end(world.start("check", "-o", "json"), codes=(DONE, 1, WITH_WARNINGS), judged=True).out
+    assert "initial-cluster-state" in checked, "kubeadm writes the manifests anew, as for a cluster of one"

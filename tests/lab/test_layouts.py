@@ -1,11 +1,12 @@
 """The ways in which hosts differ: how they are reached, who runs etcd, where its files lie, how much room there is."""
 
+import os
 from collections.abc import Callable
 from pathlib import Path
 
 import pytest
 
-from .world import World, fails_to_start, work_of
+from .world import ENVIRONMENT, World, fails_to_start, work_of
 
 pytestmark = [pytest.mark.etcd, pytest.mark.timeout(1200), pytest.mark.rotates(of=3, together=True)]
 
@@ -105,3 +106,46 @@ def test_a_host_without_etcdutl(world: World) -> None:
     root = world.lab.host("node2").root
     assert (root / f"var/lib/etcd.requorum/{report['run']}/tools/etcdutl").exists()
     assert not (root / "usr/local/bin/etcdutl").exists()
+
+
+LABEL = "security.selinux"
+RED_HAT = """
+mv /usr/bin/python3.11 /usr/libexec/platform-python; rm /usr/bin/python3
+mv /usr/local/bin/etcd* /usr/bin/; sed -i s,/usr/local/bin,/usr/bin, /etc/systemd/system/etcd.service
+echo 'Defaults secure_path=/sbin:/bin:/usr/sbin:/usr/bin' >/etc/sudoers.d/path
+"""
+FLATCAR = """
+mkdir -p /opt/bin; mv /usr/bin/python3.11 /opt/bin/python; rm /usr/bin/python3
+mv /usr/local/bin/etcd* /opt/bin/; sed -i s,/usr/local/bin,/opt/bin, /etc/systemd/system/etcd.service
+mount -o bind,ro /usr /usr
+"""
+UBUNTU = r"""
+mv /usr/local/bin/etcd* /usr/bin/; mv /etc/etcd.env /etc/default/etcd
+mv /etc/systemd/system/etcd.service /lib/systemd/system/; unit=/lib/systemd/system/etcd.service
+sed -i 's,^ExecStart=.*,ExecStart=/usr/bin/etcd $DAEMON_ARGS,' $unit
+sed -i 's,^EnvironmentFile=.*,Environment=DAEMON_ARGS= ETCD_NAME=%H\nEnvironmentFile=-/etc/default/%p,' $unit
+ln -s default/etcd /etc/etcd.env
+"""
+
+
+def test_the_paths_of_other_systems(up: Callable[..., World]) -> None:
+    """One host each is laid out as Red Hat's, Flatcar's and Ubuntu's are: Python, programs, unit and settings are found, and
+    what is written bears the SELinux label of what it replaces."""
+    world = up(jump=True)
+    fails_to_start(world, autostart=False)
+    for host, script in zip(world.hosts, (RED_HAT, FLATCAR, UBUNTU), strict=True):
+        world.lab.ssh(host.name, ["sudo", "sh", "-ec", f"{script}systemctl daemon-reload"])
+    data, settings = world.disk("node1").data_dir, world.lab.host("node1").root / ENVIRONMENT
+    of_data, of_settings = b"system_u:object_r:container_var_lib_t:s0\0", b"system_u:object_r:etc_t:s0\0"
+    for path in (data, *rest(data)):
+        os.setxattr(path, LABEL, of_data)
+    os.setxattr(settings, LABEL, of_settings)
+    assert all(host["python"] for host in world.survey()["survey"]["hosts"])
+    before, yes = world.picture(), world.yes
+    report = world.recover()
+    world.whole(report)
+    restored = data, data / "member", world.disk("node1").db, *data.glob("member/wal/*.wal")
+    assert {os.getxattr(path, LABEL) for path in restored} == {of_data}
+    assert os.getxattr(settings, LABEL) == of_settings
+    world.requorum("rollback", report["run"], *yes)
+    assert world.picture() == before

@@ -1,0 +1,72 @@
+"""What a run asks of the container runtime: containerd 1.6, containerd 2, and one that is known by the CRI alone."""
+
+import json
+from collections.abc import Callable
+
+import pytest
+
+from lab import podimages
+from requorum.hosts import images
+
+from .conftest import KUBERNETES
+from .world import World, fails_to_start, frozen, thawed
+
+pytestmark = [pytest.mark.etcd, pytest.mark.timeout(1200), pytest.mark.rotates(of=3, together=True)]
+
+WITH_WARNINGS, REFUSED = 3, 4
+CONFIG = "/var/lib/kubelet/config.yaml"
+
+
+@pytest.mark.parametrize("version", KUBERNETES)
+def test_kubelet_makes_room_while_the_pods_are_fenced(up: Callable[..., World], version: str) -> None:
+    """On a disk past its threshold a kubelet, started by hand, deletes every image that it may. There is no registry, and all
+    pods come back; the operator is told, and a cleanup leaves no pin."""
+    world = up(kubeadm=True, hosts=1, kubernetes=version)
+
+    def listed() -> str:
+        return world.lab.ssh("node1", "ctr -n k8s.io images list")
+
+    fails_to_start(world, autostart=False)
+    world.lab.ssh("node1", f"sed -i 's/imagefs.available: .*/imagefs.available: 99%/' {CONFIG}")
+    world.lab.ssh("node1", f"sed -i 's/^imageMinimumGCAge: .*/imageMinimumGCAge: 1ms/' {CONFIG}")
+    pins, yes = listed().count(images.PIN), world.yes
+    child = world.start("recover", *yes, "-o", "json")
+    child.wait_for_step("build source")
+    frozen(child)
+    flags = f"--config={CONFIG} --kubeconfig=/etc/kubernetes/kubelet.conf"
+    world.lab.ssh("node1", f"systemd-run --unit=by-hand kubelet {flags}")
+    world.wait(lambda: "kube-proxy" not in listed() and "coredns" not in listed(), "images are deleted", seconds=120)
+    world.lab.ssh("node1", "sleep 12; systemctl stop by-hand")
+    knows_pins = " 1.6" not in world.lab.ssh("node1", "containerd --version")
+    assert (podimages.names(world.lab.options)["etcd"] in listed()) == knows_pins
+    world.lab.ssh("node1", f"sed -i 's/^imageMinimumGCAge: .*/imageMinimumGCAge: 0s/' {CONFIG}")
+    thawed(child)
+    report = world.end(child, codes=(WITH_WARNINGS,)).answer
+    assert "below 99% kubelet deletes unused images" in json.dumps(report)
+    world.whole(report)
+    world.requorum("cleanup", report["run"], *yes)
+    assert "requorum" not in listed() + world.lab.ssh("node1", "ctr namespaces list")
+    assert listed().count(images.PIN) <= pins
+
+
+def test_a_runtime_that_is_known_by_the_cri_alone(up: Callable[..., World]) -> None:
+    """As CRI-O is: at its socket, with crictl and without ctr. Nothing opens etcd's image there, which is said before anything
+    stops; with the operator's programs it is rebuilt, and nothing of a fenced pod runs meanwhile."""
+    world = up(kubeadm=True, hosts=1, crictl=True)
+    fails_to_start(world, autostart=False)
+    world.lab.ssh(
+        "node1",
+        "rm /usr/bin/ctr; mkdir /run/crio; ln -s /run/containerd/containerd.sock /run/crio/crio.sock; "
+        "sed -i s,/run/containerd/containerd.sock,/var/run/crio/crio.sock, /var/lib/kubelet/*.yaml /var/lib/kubelet/*.env; "
+        "systemctl start kubelet",
+    )
+    world.wait(lambda: "kube-scheduler" in world.programs("node1"), "pods run", seconds=90)
+    yes = world.yes
+    assert "--etcd-dir DIR" in world.requorum("recover", *yes, codes=(REFUSED,)).err
+    assert world.left_over() == []
+    child = world.start("recover", *yes, "--etcd-dir", world.lab.options.etcd_dir, "-o", "json")
+    child.wait_for_step("look again")
+    frozen(child)
+    assert world.programs("node1") == set()
+    thawed(child)
+    world.whole(world.end(child).answer)
