@@ -6,6 +6,7 @@ from collections.abc import Callable
 import pytest
 
 from lab import etcds
+from requorum.etcdfiles.mvcc import dbfile
 
 from . import wrecks
 from .world import World
@@ -34,7 +35,7 @@ def upgrade(world: World, steps: list[tuple[str, str]]) -> None:
             world.lab.wait_healthy()
 
     def stored() -> set[str]:
-        return {row["Status"].get("storageVersion") for row in world.lab.etcdctl("endpoint", "status")}
+        return {dbfile.read_facts(str(disk.db)).cluster_version for disk in world.disks.values()}
 
     if STEPS[-1] in steps:
         world.wait(lambda: stored() == {"3.6.0"}, "the data is upgraded", seconds=60)

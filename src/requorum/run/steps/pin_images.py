@@ -84,11 +84,11 @@ def _pressure(journal: Journal, host: PlanHost) -> str:
 
 def _pin(context: Context, host: PlanHost, pressure: str) -> tuple[str, ...]:
     connection, plan = context.connections[host.name], context.plan
-    pinned: tuple[str, ...] = ()
+    pinned: list[str] = []
     with _if_the_runtime_answers():
         socket = kubelet.read(connection).socket
-        pinned = connection.call(images.pin, socket, images_of(plan, host), plan.run, spares=bool(pressure))
-    return pinned
+        pinned += connection.call(images.pin, socket, images_of(plan, host), plan.run, spares=bool(pressure))
+    return tuple(pinned)
 
 
 @contextlib.contextmanager
