@@ -129,6 +129,13 @@ def _fill(peer: ssl.SSLSocket, view: memoryview) -> int:
     return filled
 
 
+def _write_back(fd: int, offset: int, count: int) -> None:
+    """Have the disk work while more arrives, so that the fsync at the end finds little left. Linux begins to write such pages,
+    and keeps them: only clean ones are dropped (posix_fadvise(2))."""
+    with contextlib.suppress(OSError):
+        os.posix_fadvise(fd, offset, count, os.POSIX_FADV_DONTNEED)
+
+
 @within(3600.0)
 def take(address: str, port: int, tls: PeerTls, token: bytes, part: Path, size: int) -> str:
     """Fetch a file that is offered, from where an earlier try broke off; returns the sha256 of the whole.
@@ -154,6 +161,7 @@ def take(address: str, port: int, tls: PeerTls, token: bytes, part: Path, size: 
                         left = view[:count]
                         while left:
                             left = left[file.write(left) :]
+                        _write_back(fd, done, count)
                         done += count
         except (OSError, ssl.SSLError) as err:
             raise RequorumError(f"{address}:{port} does not send: {err}") from err
