@@ -8,6 +8,7 @@ calls kubeadm itself.
 import hashlib
 import json
 import os
+import shutil
 import sys
 import tarfile
 from collections.abc import Sequence
@@ -24,9 +25,9 @@ REPOSITORY = "https://github.com/kubernetes-sigs/kubespray"
 """``REQUORUM_KUBESPRAY_REPOSITORY`` names another, such as a clone on this machine."""
 PACKAGES = ("openssl", "ca-certificates", "rsync")
 """What the roles call on the hosts."""
-RELEASE = "/opt/etcd-release.tar.gz"
-"""Where the hosts download etcd from."""
-ETCD = ("cluster.yml", "--tags", "etcd", "--skip-tags", "download,preinstall")
+RELEASES = "/var/cache/releases"
+"""Where etcd lies on the hosts, as if it had been downloaded: Kubespray's own place is in /tmp, which Debian empties at boot."""
+ETCD = ("cluster.yml", "--tags", "etcd", "--skip-tags", "preinstall")
 """What an operator types to play the etcd role."""
 
 
@@ -52,16 +53,16 @@ def _fetch(tag: str, folder: Path) -> None:
 
 def write(layer: Path, inventory: Path, options: Options) -> None:
     """Write etcd's release into the layer that all hosts share, and the variables of the roles into the inventory."""
-    version, archive = podimages.etcd_version(options), layer / RELEASE.lstrip("/")
-    archive.parent.mkdir(exist_ok=True)
-    with tarfile.open(archive, "w:gz", compresslevel=0, dereference=True) as tar:
-        tar.add(options.etcd_dir, f"etcd-v{version}-linux-amd64")
+    version = podimages.etcd_version(options)
+    unpacked = shutil.copytree(options.etcd_dir, layer / RELEASES.lstrip("/") / f"etcd-v{version}-linux-amd64")
+    archive = unpacked.with_name(f"etcd-{version}-linux-amd64.tar.gz")
+    with tarfile.open(archive, "w:gz", compresslevel=0) as tar:
+        tar.add(unpacked, unpacked.name)
     variables = {
         "etcd_version": version,
-        "etcd_download_url": f"file://{RELEASE}",
         "etcd_binary_checksum": f"sha256:{hashlib.sha256(archive.read_bytes()).hexdigest()}",
         "etcd_retries": 2,
-        "local_release_dir": "/var/cache/releases",  # Debian empties /tmp at boot
+        "local_release_dir": RELEASES,
         "kube_version": options.kubernetes,
         "kubelet_cgroup_driver": "cgroupfs",
         "kubelet_fail_swap_on": False,
@@ -83,13 +84,11 @@ def installation(tag: str) -> str:
     def everywhere(*tasks: object) -> dict[str, object]:
         return {"hosts": "etcd", "roles": ["kubespray_defaults"], "tasks": tasks}
 
-    download = {"download": "{{ download_defaults | combine(downloads.etcd) }}"}
     both = {"etcd_cluster_setup": True, "etcd_events_cluster_setup": True}
     plays = [
         everywhere(
             tasks_of("network_facts"),
             tasks_of("kubernetes/preinstall", "0050-create_directories"),
-            {**tasks_of("download", "download_file"), "vars": download},
         ),
         {"import_playbook": str(tree / "playbooks/install_etcd.yml"), "vars": both},
         everywhere(tasks_of("kubernetes/node", "facts"), tasks_of("kubernetes/node", "kubelet")),
@@ -101,10 +100,12 @@ def play(lab: str, inventory: Path, tag: str, words: Sequence[str | Path], task_
     """``ansible-playbook`` in Kubespray's folder, on the operator's side; returns what it printed, raises LabError."""
     tree, scratch = checkout(tag), inventory.with_name("ansible")
     argv = [tree / ".venv/bin/python", "-m", "ansible", "playbook", "-i", inventory / "hosts.yaml", *words]
+    argv.append("--skip-tags=download")
     env = {
         **os.environ,
         "LC_ALL": "C.UTF-8",
         "ANSIBLE_TASK_TIMEOUT": str(task_seconds),
+        "ANSIBLE_LOG_PATH": f"{scratch}.log",
         "ANSIBLE_HOME": str(scratch),
         "ANSIBLE_CACHE_PLUGIN": "memory",
         "ANSIBLE_SSH_CONTROL_PATH_DIR": str(scratch),
