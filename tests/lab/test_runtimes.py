@@ -2,11 +2,12 @@
 
 import json
 from collections.abc import Callable
+from pathlib import Path
 
 import pytest
 
-from lab import podimages
-from requorum.hosts import images
+from lab import images, kubeadm, podimages
+from requorum.hosts.images import PIN
 
 from .conftest import KUBERNETES
 from .world import World, fails_to_start, frozen, thawed
@@ -15,6 +16,8 @@ pytestmark = [pytest.mark.etcd, pytest.mark.timeout(1200), pytest.mark.rotates(o
 
 WITH_WARNINGS, REFUSED = 3, 4
 CONFIG = "/var/lib/kubelet/config.yaml"
+ALONE = "--authorization-mode=AlwaysAllow --authentication-token-webhook=false --rotate-certificates=false"
+"""A kubelet that has an API server looks at its disks only once that answers, or after five minutes."""
 
 
 @pytest.mark.parametrize("version", KUBERNETES)
@@ -29,13 +32,15 @@ def test_kubelet_makes_room_while_the_pods_are_fenced(up: Callable[..., World], 
     fails_to_start(world, autostart=False)
     world.lab.ssh("node1", f"sed -i 's/imagefs.available: .*/imagefs.available: 99%/' {CONFIG}")
     world.lab.ssh("node1", f"sed -i 's/^imageMinimumGCAge: .*/imageMinimumGCAge: 1ms/' {CONFIG}")
-    pins, yes = listed().count(images.PIN), world.yes
+    images.write(world.hosts[0].root / "root/unused.tar", "lab.invalid/unused:1", {"/true": Path("/bin/true")}, [])
+    world.lab.ssh("node1", f"ctr -n k8s.io images import --snapshotter {kubeadm.SNAPSHOTTER} /root/unused.tar")
+    pins, yes = listed().count(PIN), world.yes
     child = world.start("recover", *yes, "-o", "json")
     child.wait_for_step("build source")
     frozen(child)
-    flags = f"--config={CONFIG} --kubeconfig=/etc/kubernetes/kubelet.conf"
+    flags = f"--config={CONFIG} {ALONE}"
     world.lab.ssh("node1", f"systemd-run --unit=by-hand kubelet {flags}")
-    world.wait(lambda: "kube-proxy" not in listed() and "coredns" not in listed(), "images are deleted", seconds=120)
+    world.wait(lambda: "unused" not in listed(), "images are deleted")
     world.lab.ssh("node1", "sleep 12; systemctl stop by-hand")
     knows_pins = " 1.6" not in world.lab.ssh("node1", "containerd --version")
     assert (podimages.names(world.lab.options)["etcd"] in listed()) == knows_pins
@@ -46,7 +51,7 @@ def test_kubelet_makes_room_while_the_pods_are_fenced(up: Callable[..., World], 
     world.whole(report)
     world.requorum("cleanup", report["run"], *yes)
     assert "requorum" not in listed() + world.lab.ssh("node1", "ctr namespaces list")
-    assert listed().count(images.PIN) <= pins
+    assert listed().count(PIN) <= pins
 
 
 def test_a_runtime_that_is_known_by_the_cri_alone(up: Callable[..., World]) -> None:

@@ -2,6 +2,7 @@
 
 import contextlib
 import dataclasses
+import json
 import os
 import time
 from pathlib import Path
@@ -193,6 +194,20 @@ def test_any_answer_of_a_runtime(said: str) -> None:
     """It is read, or refused with an error of ours."""
     with contextlib.suppress(RequorumError):
         assert containers._of_crictl(said, "containers", "kube-system", "etcd-cp1") == []
+
+
+@pytest.mark.parametrize("key", ["containers", "items"])
+def test_what_crictl_lists(key: str) -> None:
+    """Containers and sandboxes are known by kubelet's labels alone, whichever runtime adds its own; one may have none."""
+    labels = {"io.kubernetes.pod.name": "etcd-cp1", "io.kubernetes.pod.namespace": "kube-system"}
+    rows = [
+        {"id": "containerd's", "labels": labels},
+        {"id": "cri-o's", "labels": {**labels, "io.kubernetes.container.name": "POD"}, "runtimeHandler": ""},
+        {"id": "elsewhere", "labels": {**labels, "io.kubernetes.pod.namespace": "default"}},
+        {"id": "by hand"},
+    ]
+    assert containers._of_crictl(json.dumps({key: rows}), key, "kube-system", "etcd-cp1") == ["containerd's", "cri-o's"]
+    assert containers._of_crictl("{}", key, "kube-system", "etcd-cp1") == []
 
 
 def pod(number: int, socket: str = CONTAINERD) -> MemberEvidence:

@@ -107,7 +107,7 @@ def _of_crictl(answer: str, key: str, namespace: str, pod: str) -> list[str]:
         return [
             str(row["id"])
             for row in rows
-            if (row["labels"].get(_NAMESPACE), row["labels"].get(_POD)) == (namespace, pod)
+            if (labels := row.get("labels")) and (labels.get(_NAMESPACE), labels.get(_POD)) == (namespace, pod)
         ]
     except (ValueError, KeyError, AttributeError, TypeError) as err:
         raise RequorumError(f"the container runtime's answer cannot be read: {err!r}") from err
