@@ -23,6 +23,7 @@ from requorum.hosts.connection import Here
 from requorum.hosts.units import Unit
 from requorum.inventory import find
 from requorum.kubernetes import aftercare
+from requorum.procedures import inforce, make
 from requorum.procedures.make import make_plan
 from requorum.procedures.values import Plan
 from requorum.run import runbook
@@ -302,3 +303,15 @@ def test_hosts_alone() -> None:
     """Nobody said what they are for: whatever is found there counts."""
     hosts = find.open_inventory(None, "cp1,root@cp2").hosts
     assert [(host.name, host.assumed) for host in hosts] == [("cp1", True), ("cp2", True)]
+
+
+def test_a_plan_without_pins_keeps_the_numbers_of_its_steps() -> None:
+    """Also where the last look has the source built elsewhere: a journal knows steps by their ids."""
+    now = plan(pod(1), pod(2), pod(3))
+    agreed = make.with_phases(now, [phase for phase in make.REBUILD if not phase[1].endswith("images")])
+    elsewhere = next(member.name for member in now.members if member.name != now.source_on)
+    decided = inforce.decided_on(
+        agreed, inforce.decision(agreed, dataclasses.replace(now, source_on=elsewhere), (), ())
+    )
+    before, after = ([phase.steps[0].id.partition("/")[0] for phase in made.phases] for made in (agreed, decided))
+    assert before == after

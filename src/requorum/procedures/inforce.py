@@ -130,7 +130,11 @@ def _phases(agreed: Plan, plan: Plan) -> tuple[Phase, ...]:
     """The same steps where the same members do the same; else those that are new behind the last look."""
     if _outline(agreed) == _outline(plan):
         return agreed.phases
-    made = make.with_phases(plan, make.START if plan.kind == "start as is" else make.REBUILD)
+    outline = make.START if plan.kind == "start as is" else make.REBUILD
+    if not any(phase.steps[0].kind == "pin images" for phase in agreed.phases):
+        # A plan of a version that did not pin: its journal knows the steps by their numbers.
+        outline = [phase for phase in outline if phase[2] is not make.with_images]
+    made = make.with_phases(plan, outline)
     return (*agreed.phases[: _last_look(agreed)], *made.phases[_last_look(made) :])
 
 
