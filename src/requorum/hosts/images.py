@@ -36,11 +36,17 @@ def setting(name: str) -> str:
 
 
 @made_of_parts
+@within(900.0)
 def missing(socket: str, image: str) -> str:
-    """The image that a pod lacks on this host, its own or that of every pod's sandbox; empty where neither is known to."""
+    """The image that a pod lacks on this host, its own or that of every pod's sandbox; empty where neither is known to. What any
+    run has a spare of is brought back first."""
+    ctr = containers.ctr(socket)
+    for namespace in containers.ask(socket, [*ctr, "namespaces", "list", "--quiet"]).split() if ctr else ():
+        if namespace.startswith("requorum"):
+            _restore_spares(socket, containers.ctr(socket, namespace))
     if not containers.has_image(socket, image):
         return image
-    if not containers.ctr(socket) or _pause_images(_labels(socket)):
+    if not ctr or _pause_images(_labels(socket)):
         return ""
     return setting("sandbox(?:_image)?")
 
@@ -52,7 +58,7 @@ def pin(socket: str, wanted: Sequence[str], run: str, *, spares: bool) -> tuple[
     ctr = containers.ctr(socket)
     if not ctr:
         return ()
-    kept = _restore_spares(socket, run) if spares else []
+    kept = _restore_spares(socket, _spares(socket, run)) if spares else []
     labels = _labels(socket)
     names = [name for name in map(containers.reference, wanted) if name in labels] + _pause_images(labels)
     for name in names:
@@ -71,7 +77,7 @@ def unpin(socket: str, run: str) -> None:
     ctr = containers.ctr(socket)
     if not ctr:
         return
-    kept = _restore_spares(socket, run)
+    kept = _restore_spares(socket, _spares(socket, run))
     for name, labels in _labels(socket).items():
         if _OURS + run in labels:
             last = [f"{PIN}="] if _holders(labels) == 1 else []
@@ -101,13 +107,13 @@ def _spares(socket: str, run: str) -> list[str]:
     return containers.ctr(socket, f"requorum-{run}")
 
 
-def _restore_spares(socket: str, run: str) -> list[str]:
-    """Bring back what kubelet has deleted; returns the names of all spares of a run."""
-    kept = containers.ask(socket, [*_spares(socket, run), "images", "list", "--quiet"]).split()
+def _restore_spares(socket: str, spares: Sequence[str]) -> list[str]:
+    """Bring back what kubelet has deleted; returns the names of all spares that this ctr sees."""
+    kept = containers.ask(socket, [*spares, "images", "list", "--quiet"]).split()
     there = _labels(socket) if kept else {}
     for name in kept:
         if name not in there:
-            _copy(name, _spares(socket, run), containers.ctr(socket))
+            _copy(name, spares, containers.ctr(socket))
     return kept
 
 

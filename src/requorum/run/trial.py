@@ -46,6 +46,7 @@ def room_for(context: Context, member: PlanMember) -> int:
     if plan.source is None or not plan.source.db:
         return START_BYTES
     owner = context.connections[plan.source.host] if plan.source.host else Here()
-    db = owner.call(files.size_of, plan.source.db)
+    gone = plan.source.host in context.journal.left_out
+    db = member.place.used if gone else owner.call(files.size_of, plan.source.db)
     restored = db + LOG_BYTES + START_BYTES
     return max(restored + db, BENCH * db + LOG_BYTES) if member.name == plan.source_on else restored
