@@ -5,7 +5,7 @@ from collections.abc import Sequence
 from dataclasses import replace
 
 from requorum.errors import Refused
-from requorum.etcd.versions import numbers
+from requorum.etcd.versions import minor_of, numbers
 from requorum.procedures import gates, rejoining
 from requorum.procedures.values import Phase, Plan, PlanHost, PlanMember, Step, StepKind, images_of
 from requorum.survey.evidence import Binaries, DbEvidence, MemberConfig, MemberEvidence, Place, Survey, Unknown
@@ -84,9 +84,11 @@ def _tools(evidence: MemberEvidence, survey: Survey, folder: str, run: str) -> B
     if isinstance(evidence.tools, Binaries) and not evidence.tools.in_container:
         return evidence.tools
     assert not isinstance(evidence.place, Unknown)
+    version = versions.program_of(evidence, survey)
+    if folder and minor_of(version) == minor_of(survey.etcd_version):
+        version = survey.etcd_version  # those that the operator named are brought, not the image's
     if evidence.name in _without_tools(survey):
         folder = f"{evidence.place.work}/{run}/tools"
-    version = versions.program_of(evidence, survey)
     return Binaries(etcd=f"{folder}/etcd", etcdctl=f"{folder}/etcdctl", etcdutl=f"{folder}/etcdutl", version=version)
 
 
@@ -335,11 +337,13 @@ def _bench_host(survey: Survey, members: Sequence[PlanMember], source: Source) -
     """The member on whose host the source is opened: where it lies, or where most room is. It takes a Python there, and in the
     middle of an upgrade the older programs: what the newer ones restore, the older ones cannot open."""
     bare = {host.name for host in survey.hosts if not host.python}
-    oldest = min(numbers(member.tools.minor or "0") for member in members)
-    fitting = [member for member in members if numbers(member.tools.minor or "0") == oldest]
+    data = versions.data_minor([member for member in survey.members if member.name == source.member])
+    minors = {member.tools.minor for member in members}
+    minor = data if data and data in minors else min(minors, key=lambda minor: numbers(minor or "0"))
+    fitting = [member for member in members if member.tools.minor == minor]
     able = [member for member in fitting if member.host not in bare]
     if not able:
-        which = f" with etcd {fitting[0].tools.minor}" if len(fitting) < len(members) else ""
+        which = f" with etcd {minor}" if len(fitting) < len(members) else ""
         raise Refused(
             f"no member's host{which} has a Python: the source cannot be opened there",
             hint="install python3 on one of them, or rebuild from copied data dirs: requorum rebuild DIR… -o FILE",

@@ -36,7 +36,8 @@ def do(context: Context, member: PlanMember) -> Brought:
     folder = Path(member.tools.folder)
     host.call(files.make_dir, folder)
     named = context.programs
-    if member.deployment.image and (named is None or named.minor != member.tools.minor):
+    will_do = named is not None and (named.minor == member.tools.minor or member.deployment.sealed_by)
+    if member.deployment.image and not will_do:
         return _out_of_image(context, member)
     donor, theirs = _donor(context)
     for source in (theirs.etcd, theirs.etcdctl, theirs.etcdutl):

@@ -38,6 +38,7 @@ def do(context: Context, member: PlanMember) -> Locked:
     if context.fresh:
         try_disk(context, member, room_for(context, member))
         _gate_image(context, member)
+        _gate_programs(context, member)
     host = context.host(member)
     work = context.work(member)
     host.call(files.make_dir, work)
@@ -59,6 +60,17 @@ def _gate_image(context: Context, member: PlanMember) -> None:
             f"{member.name} could not start: {why}",
             changed="nothing was changed",
             hint="bring it, then type the command again",
+        )
+
+
+def _gate_programs(context: Context, member: PlanMember) -> None:
+    """Raise Refused where the source would be opened by the operator's programs, and they are of another minor version."""
+    named, opens = context.programs, member.name == context.plan.source_on and member.bring_tools
+    if named and opens and member.deployment.sealed_by and named.minor != member.tools.minor:
+        raise Refused(
+            f"{named.folder} holds etcd {named.version}, and the data takes {member.tools.minor}",
+            changed="nothing was changed",
+            hint=f"--etcd-dir DIR with etcd, etcdctl and etcdutl of {member.tools.minor}",
         )
 
 
