@@ -16,7 +16,7 @@ from .world import MANIFESTS, World, fails_to_start
 
 pytestmark = [pytest.mark.etcd, pytest.mark.timeout(1200), pytest.mark.rotates(of=4, together=True)]
 
-DONE, WITH_WARNINGS = 0, 3
+DONE, WITH_WARNINGS, REFUSED = 0, 3, 4
 BATCH = 40
 WEBHOOK = {
     "apiVersion": "admissionregistration.k8s.io/v1",
@@ -240,6 +240,8 @@ def test_a_lost_host_joins_again(up: Callable[..., World], version: str) -> None
     fails_to_start(world)
     world.whole(world.recover())
     members_agree(world)
+    mistaken = world.requorum("member", "replace", "node2", "--powered-off", "node2", *world.yes, codes=(REFUSED,))
+    assert "node2 is not lost" in mistaken.err
     world.lab.ssh("node3", "kubeadm reset --force --skip-phases=remove-etcd-member; rm -r /var/lib/etcd*", timeout=180)
     ended = world.requorum("member", "replace", "node3", *world.yes, codes=(WITH_WARNINGS,))
     assert "kubeadm join" in ended.out + ended.err

@@ -462,7 +462,7 @@ def test_a_lost_host_among_static_pods_is_only_removed() -> None:
         return runbook.written_out(replace_plan(those, decide(those), "m3", run="r1", tools="/opt", powered_off=off))
 
     plan = planned(survey(*up), "m3")
-    assert kinds(plan)[1:-1] == ["save snapshot", "finish snapshot", "the operator's word", "remove member", "prove"]
+    assert kinds(plan)[2:-1] == ["save snapshot", "finish snapshot", "the operator's word", "remove member", "prove"]
     assert (plan.replaces, "kubeadm join" in plan.warnings[0]) == (3, True)
     with pytest.raises(UsageError):
         planned(survey(*up))

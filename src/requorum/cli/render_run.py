@@ -54,7 +54,7 @@ def _recovery(done: Recovery, *, wide: bool) -> None:
         when = "from before" if replaced else "of this state"
         saved = done.snapshot
         out.print(f"a snapshot {when} is on {saved.host}: {saved.path} ({render.size(saved.size)})", soft_wrap=True)
-    lines = [f"run {done.run} is done; the old data is kept:"]
+    lines = [f"run {done.run} is done; the {'snapshot' if done.removed else 'old data'} is kept:"]
     if not replaced:
         lines.append(f"  requorum rollback {done.run}   puts it back")
     lines.append(f"  requorum cleanup {done.run}    removes it for good")

@@ -53,7 +53,7 @@ def _show(done: Rollback) -> None:
     out = screen.console()
     if done.removed and not done.left:
         out.print(f"run {done.run} is rolled back; all files are as they were, but etcd takes no removed member back:")
-        out.print(f"  requorum member replace {shlex.quote(done.removed)}   begins again", soft_wrap=True)
+        out.print(f"  requorum member replace {shlex.quote(done.removed)}   leads to a new one", soft_wrap=True)
         return
     if not done.left:
         out.print(f"run {done.run} is rolled back; everything is as it was, and what ran before runs again")

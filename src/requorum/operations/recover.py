@@ -281,6 +281,7 @@ def _report(journal: Journal, proof: Proof) -> Recovery:
         source=plan.source.id if plan.source else "",
         predicted_lost_max=plan.loss_at_most if plan.loss_at_most >= 0 else None,
         bump=plan.bump,
+        removed=plan.lost,
         unproven=plan.unproven,
         weaker=journal.decision.weaker if journal.decision else (),
         proof=proof,

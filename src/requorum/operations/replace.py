@@ -10,7 +10,8 @@ from requorum.operations.operator import Operator
 from requorum.procedures.replace import replace_plan
 from requorum.reports.plan import Planned
 from requorum.reports.runs import Recovery
-from requorum.run import runbook
+from requorum.run import alive, runbook
+from requorum.survey.evidence import LiveEvidence
 
 
 def plan_replacement(world: World, name: str, *, on: str = "", powered_off: Sequence[str] = ()) -> Planned:
@@ -25,6 +26,9 @@ def plan_replacement(world: World, name: str, *, on: str = "", powered_off: Sequ
         tools=world.programs.folder if world.programs else "",
         powered_off=plans.with_members(world, judged.survey, powered_off),
     )
+    answers = [member.live for member in judged.survey.members if isinstance(member.live, LiveEvidence)]
+    listed = [peer for answer in answers for peer in answer.members]
+    alive.refuse_answering(made, listed, [world.connections[member.host] for member in made.members])
     return Planned(survey=judged.survey, verdict=judged.verdict, plan=runbook.written_out(made))
 
 

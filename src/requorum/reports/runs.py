@@ -28,7 +28,8 @@ class Recovery:
     """How a run ended. ``verdict`` is the plan's kind; ``source`` the id of what was rebuilt from, empty for none.
 
     ``predicted_lost_max`` is None where the loss cannot be known; ``weaker`` what the last look at the disks promised less
-    than the operator had agreed to. ``warnings`` are all that there are, those of the proof as well.
+    than the operator had agreed to. ``warnings`` are all that there are, those of the proof as well. ``removed`` names a
+    member that was removed without a successor.
     """
 
     schema: str = "requorum/Recovery/v1"
@@ -44,6 +45,7 @@ class Recovery:
     snapshot: Snapshot | None
     warnings: tuple[str, ...]
     left_fenced: tuple[LeftFenced, ...] = ()
+    removed: str = ""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -10,10 +10,10 @@ from requorum.errors import Refused, RequorumError
 from requorum.hosts import net
 from requorum.hosts.connection import Connection, Here
 from requorum.hosts.everywhere import at_once
-from requorum.procedures.values import PlanMember
+from requorum.procedures.values import Plan, PlanMember
 from requorum.run.context import Context
 from requorum.survey import live
-from requorum.survey.evidence import LiveEvidence
+from requorum.survey.evidence import LiveEvidence, Peer
 from requorum.verdict.words import who_leads
 
 
@@ -47,6 +47,19 @@ def answering(context: Context, members: Sequence[PlanMember]) -> str:
     tried = [(host, url) for url in urls for host in (others or [Here()])]
     found = at_once(lambda pair: _answers(*pair), tried)
     return next((url for (_, url), answered in zip(tried, found, strict=True) if answered), "")
+
+
+def refuse_answering(plan: Plan, listed: Sequence[Peer], hosts: Sequence[Connection]) -> None:
+    """Raise Refused where the member that a plan takes for lost answers one of these hosts, at a URL that the cluster lists."""
+    urls = {url for peer in listed if plan.lost and peer.id == plan.replaces for url in peer.peer_urls}
+    tried = [(host, url) for url in sorted(urls) for host in hosts]
+    for (host, url), answered in zip(tried, at_once(lambda pair: _answers(*pair), tried), strict=True):
+        if answered:
+            raise Refused(
+                f"{plan.lost} is not lost: {url} answers (asked from {host.name})",
+                changed="no member was removed",
+                hint="check the name; if it is to go all the same, stop that etcd first",
+            )
 
 
 def _answers(host: Connection, url: str) -> bool:

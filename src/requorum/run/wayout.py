@@ -47,7 +47,9 @@ def changed(journal: Journal) -> str:
     if journal.state == journals.FINISHED:
         return "the run stays finished; the old data is kept"
     if journal.plan.lost:
-        return "no member's data was changed, and nothing is fenced"
+        begun = {step.kind for phase in journal.plan.phases for step in phase.steps if step.id in journal.begun}
+        state = "may be removed already" if "remove member" in begun else "is still a member"
+        return f"no member's data was changed; {journal.plan.lost} {state}"
     moved = kinds.data_moved(journal)
     data = "data was set aside, nothing of it is lost" if moved else "no member's data was changed"
     fences = [step for phase in journal.plan.phases for step in phase.steps if step.kind == "fence"]

@@ -3,7 +3,7 @@
 from dataclasses import dataclass
 
 from requorum.procedures.values import Plan
-from requorum.run import membership
+from requorum.run import alive, membership
 from requorum.run.by_hand import ctl
 from requorum.run.context import Context
 from requorum.run.steptype import StepType
@@ -23,7 +23,9 @@ def by_hand(plan: Plan, _: None) -> tuple[str, ...]:
 def do(context: Context, _: None) -> Removed:
     """Remove the broken member by its id."""
     wanted = context.plan.replaces
-    if any(peer.id == wanted for peer in membership.listed(context)):
+    listed = membership.listed(context)
+    alive.refuse_answering(context.plan, listed, [context.host(member) for member in membership.keeping(context)])
+    if any(peer.id == wanted for peer in listed):
         membership.change(context, "member", "remove", f"{wanted:x}")
     return Removed(removed=f"{wanted:x}")
 
