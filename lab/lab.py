@@ -28,7 +28,7 @@ POD_SECONDS = 150.0
 LOGIN_SECONDS = 30.0
 KUBEADM_SECONDS = 400.0
 API_SECONDS = 150.0
-WHY_NO_ETCD = "journalctl -u etcd -n 100 -o cat | grep -E 'panic|fatal|error' | tail -n 3"
+WHY_NO_ETCD = "journalctl -u etcd -u kubelet -n 100 -o cat | grep -E 'panic|fatal|error' | tail -n 3"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -65,6 +65,7 @@ def write(layer: Path, inventory: Path, options: Options) -> None:
         "local_release_dir": RELEASES,
         "kube_version": options.kubernetes,
         "kubelet_cgroup_driver": "cgroupfs",
+        "kubelet_swap_behavior": "NoSwap",
         "kubelet_fail_swap_on": False,
         "kubelet_protect_kernel_defaults": False,
         "kubelet_shutdown_grace_period": "0s",
