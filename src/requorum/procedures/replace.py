@@ -36,10 +36,11 @@ def replace_plan(
     listed = _listed(live)
     old = next((peer for peer in listed if peer.name == name), None)
     members = [planned_member(member, "keep", "", survey, tools, run) for member in live]
-    if not on and all(member.pod_image for member in members) and _is_lost(survey, name, powered_off):
+    if not on and all(member.pod_image for member in members) and (lost := _lost(survey, name, powered_off)):
+        old = old or next((peer for peer in listed if peer.name == lost), None)
         _gate_quorum(listed, live, old, name)
         plan = new_plan(survey, verdict, run, tools, tuple(members), tuple(powered_off))
-        return _removal(replace(plan, least_revision=_revision(live)), name, old, listed)
+        return _removal(replace(plan, least_revision=_revision(live)), old.name if old else name, old, listed)
     target = _target(survey, name, on, listed)
     _gate_quorum(listed, live, old, name)
     _gate(survey, listed, old, target, name, on, powered_off)
@@ -70,14 +71,16 @@ def _revision(live: Sequence[MemberEvidence]) -> int:
     return max(member.live.revision for member in live if isinstance(member.live, LiveEvidence))
 
 
-def _is_lost(survey: Survey, name: str, powered_off: Sequence[str]) -> bool:
-    """Whether a host among static pods is off, or has nothing of the control plane any more. Only kubeadm can give it
-    certificates and manifests, and its join fails while a member that is down is listed (phase check-etcd)."""
+def _lost(survey: Survey, name: str, powered_off: Sequence[str]) -> str:
+    """A member's host, where that is off or has nothing of the control plane any more; kubeadm calls the member by its name.
+
+    Only kubeadm can give it certificates and manifests, and its join fails while a member that is down is listed.
+    """
     bare = {host.name for host in survey.hosts if not (host.pods or host.fault or host.unreachable)}
-    seen = next((member for member in survey.members if member.name == name), None)
+    seen = next((member for member in survey.members if name in (member.name, member.host)), None)
     if seen is None or not seen.reachable:
-        return name in powered_off
-    return seen.absent and seen.host in bare
+        return name if name in powered_off else ""
+    return seen.host if seen.absent and seen.host in bare else ""
 
 
 def _removal(plan: Plan, name: str, old: Peer | None, listed: Sequence[Peer]) -> Plan:
