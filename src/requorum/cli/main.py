@@ -1,6 +1,7 @@
 """The entry point, and the one place where errors become exit codes."""
 
 import errno
+import gc
 import io
 import os
 import sys
@@ -17,6 +18,7 @@ _NO_BUG = (errno.EACCES, errno.EPERM, errno.EROFS, errno.ENOSPC, errno.EDQUOT)
 
 def main() -> None:
     """Run, and exit with the code that the outcome stands for."""
+    gc.set_threshold(20_000)  # at 700, a tenth of the start goes into looking for cycles among what is imported
     for stream in (sys.stdout, sys.stderr):
         if isinstance(stream, io.TextIOWrapper):
             stream.reconfigure(errors="backslashreplace")  # no character that a terminal lacks ends a command

@@ -3,6 +3,7 @@
 import functools
 import importlib.util
 import io
+import threading
 import zipfile
 from pathlib import Path
 
@@ -69,12 +70,20 @@ LIBRARY = "requorum/libcrc32c.so"
 machine."""
 
 
-@functools.cache
+_MAKING = threading.Lock()
+
+
 def made() -> bytes:
-    """The zip."""
+    """The zip; made once, although all hosts ask at the same time."""
+    with _MAKING:
+        return _zipped()
+
+
+@functools.cache
+def _zipped() -> bytes:
     top = Path(requorum.__file__).parent
     out = io.BytesIO()
-    with zipfile.ZipFile(out, "w", zipfile.ZIP_DEFLATED) as zipped:
+    with zipfile.ZipFile(out, "w", zipfile.ZIP_DEFLATED, compresslevel=1) as zipped:
         for pattern in SENT:
             paths = sorted(top.glob(pattern))
             assert paths, pattern
@@ -108,7 +117,8 @@ def _compiled(path: Path, source: bytes) -> bytes:
 
 
 BOOT = """
-import sys
+import gc, sys
+gc.set_threshold(20000)
 def none(why):
     sys.stderr.write("requorum: its Python %d.%d %s\\n" % (sys.version_info[:2] + (why,)))
     sys.exit(97)
