@@ -44,7 +44,7 @@ def write_shared(layer: Path, options: Options) -> None:
     if options.has_kubelet:
         for name in ("kubeadm", "kubelet", "kubectl"):
             _copy(kubernetes.built(options.kubernetes) / name, folder if options.kubespray else layer / "usr/bin")
-        for name in containerd.PROGRAMS if options.kubernetes == kubernetes.NEWEST else ():
+        for name in containerd.PROGRAMS if options.containerd_2 else ():
             _copy(containerd.built() / name, layer / "usr/bin")
     if options.crictl:
         _copy(crictl.built(), folder)
@@ -145,7 +145,7 @@ def _write_kubelet(root: Path, place: Place, places: Sequence[Place], options: O
     for path, text in (
         *(() if options.kubespray else kubeadm.kubelet_files().items()),
         (kubeadm.CONFIG, configuration),
-        ("/etc/containerd/config.toml", kubeadm.containerd_config(podimages.names(options)["pause"])),
+        ("/etc/containerd/config.toml", kubeadm.containerd_config(podimages.names(options)["pause"], options)),
         ("/etc/cni/net.d/10-lab.conflist", kubeadm.network(places.index(place) + 1)),
     ):
         target = root / path.lstrip("/")

@@ -161,8 +161,14 @@ def network(number: int) -> str:
     return json.dumps({"cniVersion": "1.0.0", "name": "lab", "plugins": [{**bridge, "ipam": ipam}]}, indent=1) + "\n"
 
 
-def containerd_config(pause: str) -> str:
+def containerd_config(pause: str, options: Options) -> str:
     """containerd's configuration, with the programs of the pods' network where Debian has them."""
+    if options.containerd_2:
+        images, runtime = 'plugins."io.containerd.cri.v1.images"', 'plugins."io.containerd.cri.v1.runtime"'
+        return (
+            f'version = 3\n[{images}]\n  snapshotter = "{SNAPSHOTTER}"\n[{images}.pinned_images]\n  sandbox = "{pause}"\n'
+            f'[{runtime}]\n  restrict_oom_score_adj = true\n[{runtime}.cni]\n  bin_dirs = ["/usr/lib/cni"]\n'
+        )
     return (
         f'version = 2\n[{CRI}]\n  restrict_oom_score_adj = true\n  sandbox_image = "{pause}"\n'
         f'[{CRI}.containerd]\n  snapshotter = "{SNAPSHOTTER}"\n[{CRI}.cni]\n  bin_dir = "/usr/lib/cni"\n'

@@ -91,6 +91,11 @@ class Options:
         """Whether any host has one."""
         return self.kubeadm or self.control_host or bool(self.kubespray)
 
+    @property
+    def containerd_2(self) -> bool:
+        """Whether the hosts have that in the place of Debian's 1.6."""
+        return self.kubernetes == kubernetes.NEWEST
+
     def save(self, path: Path) -> None:
         """Write the options down."""
         path.write_text(json.dumps(dataclasses.asdict(self), indent=1) + "\n")

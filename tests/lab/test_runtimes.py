@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from lab import images, kubeadm, podimages
+from lab import images, podimages
 from requorum.hosts.images import PIN
 
 from .conftest import KUBERNETES
@@ -33,7 +33,7 @@ def test_kubelet_makes_room_while_the_pods_are_fenced(up: Callable[..., World], 
     world.lab.ssh("node1", f"sed -i 's/imagefs.available: .*/imagefs.available: 99%/' {CONFIG}")
     world.lab.ssh("node1", f"sed -i 's/^imageMinimumGCAge: .*/imageMinimumGCAge: 1ms/' {CONFIG}")
     images.write(world.hosts[0].root / "root/unused.tar", "lab.invalid/unused:1", {"/true": Path("/bin/true")}, [])
-    world.lab.ssh("node1", f"ctr -n k8s.io images import --snapshotter {kubeadm.SNAPSHOTTER} /root/unused.tar")
+    world.lab.ssh("node1", "ctr -n k8s.io images import --no-unpack /root/unused.tar")
     pins, yes = listed().count(PIN), world.yes
     child = world.start("recover", *yes, "-o", "json")
     child.wait_for_step("build source")
@@ -42,7 +42,7 @@ def test_kubelet_makes_room_while_the_pods_are_fenced(up: Callable[..., World], 
     world.lab.ssh("node1", f"systemd-run --unit=by-hand kubelet {flags}")
     world.wait(lambda: "unused" not in listed(), "images are deleted")
     world.lab.ssh("node1", "sleep 12; systemctl stop by-hand")
-    knows_pins = " 1.6" not in world.lab.ssh("node1", "containerd --version")
+    knows_pins = world.lab.options.containerd_2
     assert (podimages.names(world.lab.options)["etcd"] in listed()) == knows_pins
     world.lab.ssh("node1", f"sed -i 's/^imageMinimumGCAge: .*/imageMinimumGCAge: 0s/' {CONFIG}")
     thawed(child)
