@@ -108,7 +108,7 @@ def play(lab: str, inventory: Path, tag: str, words: Sequence[str | Path], task_
         "ANSIBLE_TASK_TIMEOUT": str(task_seconds),
         "ANSIBLE_LOG_PATH": f"{scratch}.log",
         "ANSIBLE_HOME": str(scratch),
-        "ANSIBLE_CACHE_PLUGIN": "memory",
+        "ANSIBLE_CACHE_PLUGIN_CONNECTION": str(scratch / "facts"),
         "ANSIBLE_SSH_CONTROL_PATH_DIR": str(scratch),
         "ANSIBLE_SSH_ARGS": "-o ControlMaster=auto -o ControlPersist=5s",  # Kubespray's would outlive the lab
     }
