@@ -16,6 +16,8 @@ NEWEST = "1.37.2"
 """Its hosts have containerd 2."""
 VERSIONS = (VERSION, NEWEST)
 """Those that were tried."""
+ETCD = {VERSION: "3.6.16", NEWEST: "3.7.3"}
+"""Of the minor version that each kubeadm comes with. 3.5 does not start below the newest."""
 PROGRAMS = ("kubelet", "kubeadm", "kube-apiserver", "kube-controller-manager", "kube-scheduler", "kubectl")
 MODULE = "k8s.io/kubernetes"
 STAGED = re.compile(r"^\s*(k8s\.io/\S+) v0\.0\.0$", re.MULTILINE)

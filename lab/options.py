@@ -77,7 +77,10 @@ class Options:
             raise LabError(f"Kubernetes {self.kubernetes} was never tried", " or ".join(kubernetes.VERSIONS))
         if self.wal_dir and not self.wal_dir.startswith("/"):
             raise LabError(f"--wal-dir must be absolute, not {self.wal_dir}")
-        folder = Path(self.etcd_dir or os.environ.get("REQUORUM_TEST_ETCD_DIR") or etcds.folder_of(etcds.NEWEST))
+        named = self.etcd_dir
+        if not named and self.kubernetes == kubernetes.NEWEST:
+            named = str(etcds.folder_of(kubernetes.ETCD[self.kubernetes]))
+        folder = Path(named or os.environ.get("REQUORUM_TEST_ETCD_DIR") or etcds.folder_of(etcds.NEWEST))
         for program in ("etcd", "etcdctl", "etcdutl"):
             if not os.access(folder / program, os.X_OK):
                 raise LabError(

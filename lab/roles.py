@@ -21,6 +21,8 @@ from lab.rootfs import BUILD_SECONDS, kept, workplace
 
 TAGS = {"v2.31.0": "3.6.16", "v2.28.1": "3.5.30"}
 """Those that were tried, each with an etcd of the minor version that it installs."""
+KNOWN_KUBERNETES = {"v2.28.1": "1.32.8"}
+"""What a tag is told that is older than the lab's Kubernetes: its tables fail on a version that they lack."""
 REPOSITORY = "https://github.com/kubernetes-sigs/kubespray"
 """``REQUORUM_KUBESPRAY_REPOSITORY`` names another, such as a clone on this machine."""
 PACKAGES = ("openssl", "ca-certificates", "rsync")
@@ -63,7 +65,7 @@ def write(layer: Path, inventory: Path, options: Options) -> None:
         "etcd_binary_checksum": f"sha256:{hashlib.sha256(archive.read_bytes()).hexdigest()}",
         "etcd_retries": 2,
         "local_release_dir": RELEASES,
-        "kube_version": options.kubernetes,
+        "kube_version": KNOWN_KUBERNETES.get(options.kubespray, options.kubernetes),
         "kubelet_cgroup_driver": "cgroupfs",
         "kubelet_swap_behavior": "NoSwap",
         "kubelet_fail_swap_on": False,

@@ -127,8 +127,7 @@ def leaders(world: World) -> set[str]:
 
 def made_by(up: Callable[..., World], version: str) -> World:
     """Three hosts as a version of kubeadm makes them, with the minor version of etcd that it comes with."""
-    etcd = {kubernetes.VERSION: "3.6.16", kubernetes.NEWEST: "3.7.3"}[version]
-    return up(kubeadm=True, kubernetes=version, etcd_dir=str(etcds.folder_of(etcd)))
+    return up(kubeadm=True, kubernetes=version, etcd_dir=str(etcds.folder_of(kubernetes.ETCD[version])))
 
 
 @pytest.mark.parametrize("version", KUBERNETES)
