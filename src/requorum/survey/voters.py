@@ -3,16 +3,21 @@
 raft commits every change that is proposed; etcd looks at it when it applies it, and turns the ones that it refuses into
 nothing (api/membership/cluster.go, ValidateConfigurationChange): a member that is there already or was removed before, a
 peer URL that another member has, a removal or an update of nobody, a promotion of what is no learner.
+
+It also refuses one learner too many, as when two hosts run ``kubeadm join`` at once. How many are allowed is a setting, one by
+default, and stands in no log: of a further learner only what came afterwards tells.
 """
 
 from __future__ import annotations
 
+import contextlib
 import json
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
 from requorum.etcdfiles import messages
-from requorum.etcdfiles.messages import ConfChange, ConfState
+from requorum.etcdfiles.messages import ConfChange, ConfState, Entry
 from requorum.etcdfiles.mvcc.dbfile import DbFacts, MemberRecord
 from requorum.etcdfiles.protowire import WireError
 from requorum.etcdfiles.raft.snapfile import SnapFile
@@ -22,13 +27,17 @@ from requorum.survey.evidence import Peer, VoterSet
 
 @dataclass
 class Configuration:
-    """The members in force; peer URLs as far as they are known."""
+    """The members in force; peer URLs as far as they are known. ``doubtful`` are learners that may have been one too many;
+    ``sure`` the ids that are known to have been members at some time, ``never`` those that are known not to."""
 
     voters: set[int] = field(default_factory=set)
     learners: set[int] = field(default_factory=set)
     urls: dict[int, tuple[str, ...]] = field(default_factory=dict)
     names: dict[int, str] = field(default_factory=dict)
     removed: set[int] = field(default_factory=set)
+    doubtful: set[int] = field(default_factory=set)
+    sure: set[int] = field(default_factory=set)
+    never: set[int] = field(default_factory=set)
 
     def apply(self, change: ConfChange, *, named: bool) -> bool:
         """Apply one change; says whether it changed who votes or learns. ``named``: it carries etcd's JSON of the member,
@@ -38,6 +47,11 @@ class Configuration:
             return False
         before = (set(self.voters), set(self.learners))
         number = change.node_id
+        for refused in self.holders(number, context) & self.doubtful:  # whoever was refused tries again under a new id
+            self.learners.discard(refused)
+            del self.urls[refused]
+        if self.is_further_learner(change):
+            self.doubtful.add(number)
         if change.type in (messages.ADD_NODE, messages.ADD_LEARNER_NODE):
             self.voters.discard(number)
             self.learners.discard(number)
@@ -56,7 +70,7 @@ class Configuration:
     def refuses(self, change: ConfChange, said: dict[str, Any]) -> bool:
         """Whether etcd does not carry a change out."""
         number, known = change.node_id, self.voters | self.learners
-        if number in self.removed:
+        if number in self.removed or (number in self.never and self.is_further_learner(change)):
             return True
         if change.type in (messages.ADD_NODE, messages.ADD_LEARNER_NODE):
             if said.get("isPromote"):
@@ -66,10 +80,18 @@ class Configuration:
             return number not in known
         return change.type == messages.UPDATE_NODE and (number not in known or self.taken(number, said))
 
+    def is_further_learner(self, change: ConfChange) -> bool:
+        """Whether a change adds a learner beside another, and nothing shows that it ever was a member."""
+        return change.type == messages.ADD_LEARNER_NODE and bool(self.learners) and change.node_id not in self.sure
+
     def taken(self, number: int, said: dict[str, Any]) -> bool:
-        """Whether another member has one of the peer URLs."""
+        """Whether another member certainly has one of the peer URLs."""
+        return bool(self.holders(number, said) - self.doubtful)
+
+    def holders(self, number: int, said: dict[str, Any]) -> set[int]:
+        """The other members that have one of the peer URLs."""
         wanted = {str(url) for url in said.get("peerURLs") or ()}
-        return any(wanted & set(self.urls.get(voter, ())) for voter in (self.voters | self.learners) - {number})
+        return {other for other in (self.voters | self.learners) - {number} if wanted & set(self.urls.get(other, ()))}
 
     def at(self, index: int) -> VoterSet:
         """The configuration as evidence, in force from an entry on."""
@@ -108,13 +130,15 @@ def voter_sets(
     if not state.voters:
         state.urls, state.names = {}, {}  # from the first entry on: the log itself tells them, in their order
     out = [state.at(index)] if state.voters else []
-    for entry in log.conf_changes:
-        if entry.index <= index:
-            continue
-        try:
-            changes = messages.decode_conf_change(entry)
-        except WireError:
-            continue
+    entries = list(_changes(log, index))
+    # A leader proposes to promote only whom it sends its log to.
+    state.sure = {change.node_id for _, changes in entries for change in changes if _said(change).get("isPromote")}
+    state.sure.add(log.member_id)
+    if facts is not None and facts.members:
+        state.sure |= {*(member.id for member in facts.members), *facts.removed}
+        applied = [changes for entry, changes in entries if entry.index <= facts.consistent_index]
+        state.never = {change.node_id for changes in applied for change in changes} - state.sure
+    for entry, changes in entries:
         named = entry.type == messages.ENTRY_CONF_CHANGE
         changed = False
         for change in changes:
@@ -133,6 +157,14 @@ def voter_sets(
         for number, urls in state.urls.items()
     )
     return tuple(out), peers
+
+
+def _changes(log: Log, after: int) -> Iterator[tuple[Entry, Sequence[ConfChange]]]:
+    """The configuration changes behind an index that can be read, entry by entry."""
+    for entry in log.conf_changes:
+        if entry.index > after:
+            with contextlib.suppress(WireError):
+                yield entry, messages.decode_conf_change(entry)
 
 
 def _first(log: Log, start: SnapFile | None) -> tuple[Configuration, int]:

@@ -1,0 +1,40 @@
+"""Who votes, by a log in which etcd has refused one learner too many, against what that etcd says itself."""
+
+import time
+from pathlib import Path
+
+import pytest
+
+from lab import etcds
+from requorum.etcdfiles.mvcc import dbfile
+from requorum.etcdfiles.wal import waldir
+from requorum.rehearsal import cluster
+from requorum.rehearsal.gateway import Gateway, NoAnswer
+from requorum.survey.voters import voter_sets
+
+pytestmark = pytest.mark.etcd
+
+
+@pytest.mark.rotates(of=3)
+@pytest.mark.parametrize("version", etcds.VERSIONS)
+def test_a_learner_too_many_holds_no_url(version: str, tmp_path: Path) -> None:
+    """Two hosts join at once. The second is refused, and comes again under another id: that one votes, with a db and without."""
+    programs = etcds.folder_of(version)
+    (member,) = cluster.lay_out(tmp_path, 1, programs, "learners")
+    gateway, late = Gateway(member.client_url, timeout=30), {"peerURLs": ["http://127.0.0.1:2"]}
+    try:
+        running = cluster.start([member], programs)
+        first = gateway.call("/v3/cluster/member/add", {"peerURLs": ["http://127.0.0.1:1"], "isLearner": True})
+        with pytest.raises(NoAnswer, match="too many learner"):
+            gateway.call("/v3/cluster/member/add", {**late, "isLearner": True})
+        gateway.call("/v3/cluster/member/remove", {"ID": first["member"]["ID"]})
+        time.sleep(1)  # an id is made of the URLs and the second
+        listed = gateway.call("/v3/cluster/member/add", late)["members"]
+        cluster.kill_at_once(running)
+    finally:
+        gateway.close()
+        cluster.end_all_below(tmp_path)
+    log = waldir.read_log(str(member.data_dir / "member/wal"))
+    for facts in (dbfile.read_facts(str(member.data_dir / "member/snap/db")), None):
+        last = voter_sets(log, None, facts)[0][-1]
+        assert (set(last.voters), last.learners) == ({int(one["ID"]) for one in listed}, ())
