@@ -174,8 +174,7 @@ def _check_locks(context: Context, step: Step) -> None:
     if kinds.of(step).unlocked:
         return
     members = [context.plan.member(step.member)] if step.member else context.members
-    for member in members:
-        lock.check(context.host(member), member, context.plan.run)
+    at_once(lambda member: lock.check(context.host(member), member, context.plan.run), members)
 
 
 def _again(context: Context, act: Callable[[], T]) -> T:

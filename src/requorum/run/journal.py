@@ -19,6 +19,7 @@ import msgspec
 from requorum.errors import RequorumError, UsageError
 from requorum.hosts import files, linefile
 from requorum.hosts.connection import Connection, Connections, Here
+from requorum.hosts.everywhere import at_once
 from requorum.procedures.inforce import Decision, LastLook, in_force
 from requorum.procedures.values import Plan, PlanMember, StepKind, work_of
 from requorum.procedures.without import without
@@ -85,18 +86,17 @@ class Journal:
             linefile.append_durably(self.path, raw)
         except OSError as err:
             raise _not_kept(self.path, err) from err
-        for holder in self.plan.members if not here_only else ():
-            host = self.host_of(holder)
-            if host is None or member not in ("", holder.name):
-                continue
+
+        def keep(holder: PlanMember) -> None:
             try:
-                host.call(linefile.append_if_there, _beside(holder, self.plan.run), raw)
+                if host := self.host_of(holder):
+                    host.call(linefile.append_if_there, _beside(holder, self.plan.run), raw)
             except (RequorumError, OSError) as err:
-                unchanged = (
-                    event == UNDONE and isinstance(err, OSError) and err.errno == errno.EROFS
-                )  # nothing moves there
-                if member and not unchanged:
+                nothing_moves_there = event == UNDONE and isinstance(err, OSError) and err.errno == errno.EROFS
+                if member and not nothing_moves_there:
                     raise
+
+        at_once(keep, [holder for holder in self.plan.members if not here_only and member in ("", holder.name)])
         self._take(line)
 
     def host_of(self, member: PlanMember) -> Connection | None:
