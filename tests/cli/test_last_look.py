@@ -345,7 +345,7 @@ class TestTheRecordsOfEveryDisk:
             if "restore-beside" in record["step"] and record["event"] == "done"
         ]
         whole = {"agree": ["m1", "m2", "m3"], "differ": [], "untold": []}
-        assert [audit for audit in audits if audit["agree"]] == [whole]
+        assert [audit | {"agree": sorted(audit["agree"])} for audit in audits if audit["agree"]] == [whole]
 
     def test_one_that_changes_behind_the_last_look(self, requorum: Requorum, three: Cluster) -> None:
         """A byte of another db changes while the source is built: what was built is not what that db holds, and nothing is

@@ -9,6 +9,8 @@ from pathlib import Path
 import pytest
 
 from lab import etcds
+from requorum.etcdfiles.wal import waldir
+from requorum.rehearsal import damage
 from tests.damage import cases
 
 
@@ -39,5 +41,16 @@ def _make(root: Path, folder: Path, kind: str) -> cases.Killed:
     if kind == "long":
         return cases.kill(root, folder, 5, members=1, wal_files=3)
     if kind == "one":
-        return cases.kill(root, folder, 6, members=1, compact=True)
+        return _with_a_tail(root, folder)
     return cases.kill(root, folder, 7, leaders=1, cut_off=True, writes=700)
+
+
+def _with_a_tail(root: Path, folder: Path) -> cases.Killed:
+    """One member whose log goes on behind its db: now and then the kill comes just after the db was committed."""
+    for attempt in range(10):
+        (root / str(attempt)).mkdir()
+        one = cases.kill(root / str(attempt), folder, 6, members=1, compact=True)
+        data_dir = one.members[0].data_dir
+        if waldir.read_log(str(data_dir / "member/wal")).last[1] >= damage.consistent_index(data_dir) + 10:
+            return one
+    raise AssertionError("the db never lagged its log")

@@ -4,6 +4,7 @@ import io
 import json
 import tarfile
 from collections.abc import Callable
+from functools import partial
 
 import pytest
 from ruamel.yaml import YAML
@@ -263,7 +264,11 @@ def test_a_probe_that_kills_etcd_again_and_again(pods: World) -> None:
     assert "probe fails" in ended.err
     for folder in folders:
         now = (folder / "etcd.yaml").read_text()
-        (folder / "etcd.yaml").write_text(now.replace("failureThreshold: 1\n", "failureThreshold: 100\n"))
+        mended = now.replace("failureThreshold: 1\n", "failureThreshold: 100000\n")
+        (folder / "etcd.yaml").write_text(mended.replace("--heartbeat-interval=1000", "--heartbeat-interval=999"))
+    for host in pods.hosts:  # kubelet makes another pod of another manifest, in its own time
+        new = partial(pods.lab.ssh, host.name, "pgrep -f 'heartbeat-interval=99[9]'", check=False)
+        pods.wait(new, "the mended pod runs", seconds=120)
     pods.whole(pods.requorum("resume", pods.run_name(), *yes, "-o", "json").answer)
 
 
