@@ -40,7 +40,7 @@ def replace_plan(
         old = old or next((peer for peer in listed if peer.name == lost), None)
         _gate_quorum(listed, live, old, name)
         plan = new_plan(survey, verdict, run, tools, tuple(members), tuple(powered_off))
-        return _removal(replace(plan, least_revision=_revision(live)), old.name if old else name, old, listed)
+        return _removal(replace(plan, least_revision=_revision(live)), old.name if old else lost, old, listed)
     target = _target(survey, name, on, listed)
     _gate_quorum(listed, live, old, name)
     _gate(survey, listed, old, target, name, on, powered_off)

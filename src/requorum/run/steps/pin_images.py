@@ -69,7 +69,8 @@ def warnings(journal: Journal) -> list[str]:
     return [
         f"{host.name}: {pinned.pressure}: make room there; "
         + (
-            f"the images of the pods that this run stops are kept until requorum cleanup {journal.plan.run}"
+            f"the images of the pods that this run stops are pinned until requorum cleanup {journal.plan.run} (an old "
+            f"containerd ignores pins: there a spare is kept, if it still has the image's layers)"
             if pinned.images
             else "the images of the pods that this run stops could not be pinned, and may have to be pulled again"
         )
