@@ -50,7 +50,7 @@ class Configuration:
         for refused in self.holders(number, context) & self.doubtful:  # whoever was refused tries again under a new id
             self.learners.discard(refused)
             del self.urls[refused]
-        if self.is_further_learner(change):
+        if self.is_further_learner(change) and self.learners - self.doubtful:
             self.doubtful.add(number)
         if change.type in (messages.ADD_NODE, messages.ADD_LEARNER_NODE):
             self.voters.discard(number)
