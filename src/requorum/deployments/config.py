@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Literal
 
 from requorum.etcdfiles.raft import identity
@@ -65,6 +65,7 @@ class MemberConfig:
     settings: tuple[Setting, ...] = ()
     hazards: tuple[Hazard, ...] = ()
     unsafe_no_fsync: bool = False
+    listen_peer_urls: tuple[str, ...] = field(default=(), compare=False)  # older plans lack them
 
     @property
     def founder_id(self) -> int:

@@ -1,6 +1,7 @@
 """Whether the names in a member's configuration lead anywhere, as its own host sees it."""
 
 from collections.abc import Sequence
+from ipaddress import ip_address
 from urllib.parse import urlsplit
 
 from requorum.deployments.config import MemberConfig
@@ -21,7 +22,16 @@ def still_at(host: Connection, config: MemberConfig, known: Sequence[str]) -> tu
     ports = {_place(url)[1] for url in config.peer_urls}
     others = [url for url in known if url not in config.peer_urls and _place(url)[1] in ports and _place(url)[0]]
     here = host.call(net.local, [_place(url)[0] for url in others]) if others else ()
-    return tuple(url for url in others if _place(url)[0] in here)
+    return tuple(url for url in others if _place(url)[0] in here and _listens_at(config, _place(url)[0]))
+
+
+def _listens_at(config: MemberConfig, name: str) -> bool:
+    """False where a host has kept an address, and etcd is bound to others alone; of a name that cannot be told here."""
+    try:
+        bound = [ip_address(_place(url)[0]) for url in config.listen_peer_urls]
+        return not bound or any(one.is_unspecified or one == ip_address(name) for one in bound)
+    except ValueError:
+        return True
 
 
 def _place(url: str) -> tuple[str, int]:

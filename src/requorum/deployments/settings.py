@@ -179,6 +179,7 @@ def member_config(data: Mapping[str, Any], path: str, client: Mapping[str, str] 
         cert=files["cert"],
         key=files["key"],
         peer=_peer(data),
+        listen_peer_urls=tuple(_list(data.get("listen-peer-urls"))),
         corrupt_check=_true(data.get("experimental-initial-corrupt-check")) or _gated(data.get("feature-gates")),
         certificates=tuple(str(data[flag]) for flag in CERTIFICATES if data.get(flag)),
     )
