@@ -119,8 +119,8 @@ def compare(
 
     ``later`` are the ids of members that are not missed: they join once these are proven.
     """
-    gathered.different(members, at_once(_status, members))
-    statuses, lists = _settled(members, quiet=quiet), at_once(_listed, members)
+    statuses = _settled(members, quiet=quiet)
+    lists = at_once(lambda pair: _listed(*pair), zip(members, statuses, strict=True))
     gathered.one_cluster(members, statuses, lists)
     behind: tuple[str, ...] = ()
     if not quiet:
@@ -244,6 +244,7 @@ def _settled(members: Sequence[Asked], *, quiet: bool) -> list[dict[str, Any]]:
     deadline = time.monotonic() + SETTLE_SECONDS
     while True:
         statuses = at_once(_status, members)
+        gathered.different(members, statuses)
         revisions = {int(status["header"]["revision"]) for status in statuses}
         led = {int(status.get("leader", 0)) for status in statuses}
         if (len(revisions) == 1 or not quiet) and len(led) == 1 and 0 not in led:
@@ -280,9 +281,8 @@ def _row(member: Asked, status: dict[str, Any]) -> Row:
     )
 
 
-def _listed(member: Asked) -> tuple[Peer, ...] | None:
+def _listed(member: Asked, status: dict[str, Any]) -> tuple[Peer, ...] | None:
     """The members that a member knows of; None from a learner, which may not be asked."""
-    status = _status(member)
     if status.get("isLearner"):
         return None
     try:
