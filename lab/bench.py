@@ -35,6 +35,7 @@ FACTOR = 4.0
 """How far a phase may lie from the reference, scaled by the machine of the day, before nothing is believed. Phases that are
 mostly ssh's own start and phases that are mostly bytes do not scale alike: a fast processor may have a slow disk."""
 SECONDS = 900.0
+STALLED = 10.0
 QUOTA = 2 << 30
 """etcd's own: a larger db wants a larger one."""
 AFTERWARDS = ("finish snapshot", "unpin images", "unlock")
@@ -116,7 +117,7 @@ def bench_lab(sizes: str, rounds: int, hosts: str, kubeadm: bool, output: str) -
 def _show(run: dict[str, Any]) -> None:
     click.echo(
         f"{run['db_mb']} MB: by hand {run['by_hand_seconds']:.1f} s, requorum {run['requorum_seconds']:.1f} s "
-        f"(ratio {run['ratio']:.2f}), floor {run['floor_seconds']:.1f} s"
+        f"(ratio {run['ratio']:.2f}), floor {run['floor_seconds']:.1f} s (ratio {run['floor_ratio']:.2f})"
     )
     for who, phases in run["phases"].items():
         click.echo(f"  {who}: " + ", ".join(f"{name} {seconds:.1f}" for name, seconds in phases.items()))
@@ -133,6 +134,9 @@ def _one_size(lab: Lab, megabytes: int, rounds: int, work: Path) -> dict[str, An
             click.echo(f"{megabytes} MB, round {number + 1}, {who}: {timed.total:.1f} s", err=True)
             times[who].append(timed)
             _forget(lab)
+    # Members that wait for each other in their first check cost the script up to a minute now and then: that is no floor.
+    least = min(timed.phases["start"] for timed in (*times["floor"], *times["by hand"]))
+    times["floor"] = [_unstalled(timed, least) for timed in times["floor"]]
     best = {who: statistics.median(timed.total for timed in timings) for who, timings in times.items()}
     phases = {
         who: {
@@ -147,9 +151,16 @@ def _one_size(lab: Lab, megabytes: int, rounds: int, work: Path) -> dict[str, An
         "requorum_seconds": round(best["requorum"], 2),
         "ratio": round(best["requorum"] / best["by hand"], 3),
         "floor_seconds": round(best["floor"], 2),
+        "floor_ratio": round(best["requorum"] / best["floor"], 3),
         "phases": phases,
         "odd": [] if lab.options.kubeadm or len(lab.hosts) != 3 else _odd(phases["by hand"], megabytes),
     }
+
+
+def _unstalled(timed: Timed, least: float) -> Timed:
+    """A round with the ``least`` seconds that a start took, where its own took far longer."""
+    over = timed.phases["start"] - least
+    return Timed(total=timed.total - over, phases=timed.phases | {"start": least}) if over > STALLED else timed
 
 
 def _odd(phases: dict[str, float], megabytes: int) -> list[str]:
