@@ -132,8 +132,8 @@ def fence_by_hand(pod: ControlPod, run: str) -> str:
 
 
 def stop_by_hand(pod: ControlPod) -> str:
-    """What a person would type to end its processes."""
-    return f"pkill -TERM -x {pod.program}  # until it is gone: ctr -n k8s.io tasks list"
+    """What a person would type to end its processes; Linux keeps 15 characters of a name."""
+    return f"pkill -TERM -x {pod.program[:15]}  # until it is gone: ctr -n k8s.io tasks list"
 
 
 def give_back_by_hand(pod: ControlPod, run: str) -> str:
