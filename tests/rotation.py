@@ -1,8 +1,8 @@
 """Slow tables rotate: at each commit a part of their rows is run, at the next another.
 
 ``@pytest.mark.rotates(of=3)`` lets every third row of a test's table run, so that three commits in a row run them all; with
-``together=True`` the tests of a module are the rows of one table. A row that is marked ``costly`` needs a long build or a clone
-of its own, and never has a turn. ``./dev test --all`` runs all rows of all tables.
+``together=True`` the tests of a module are the rows of one table. A row that is marked ``costly`` takes very long, or needs a
+long build or a clone, and never has a turn. ``./dev test --all`` runs all rows of all tables.
 
 When each row last passed is kept in the user's cache, and printed.
 """

@@ -127,3 +127,38 @@ def test_the_power_fails_in_every_phase_of_a_rollback(up: Callable[..., World], 
     world.requorum(*back, codes=(0, USAGE))  # it may have been at its end
     assert world.picture() == before
     assert world.left_over() == []
+
+
+@pytest.mark.costly
+@pytest.mark.timeout(3600)
+def test_one_run_through_all_power_cuts(up: Callable[..., World]) -> None:
+    """Static pods. Everything loses its power in each phase of one run, and then of its rollback: what a cut leaves behind is
+    still there at the next."""
+    world, cuts = up(kubeadm=True), []
+    fails_to_start(world)
+    before, yes = world.picture(), world.yes
+    child = world.start("recover", *yes, "-o", "json")
+    for phase in PHASES[1:]:
+        if _passed(child, phase, "begin"):
+            continue
+        cuts.append(phase)
+        _cut_in(world, child, phase, operator=True)
+        child = world.start("resume", world.run_name(), *yes, "-o", "json")
+    world.whole(world.end(child).answer)
+    back = ["rollback", world.run_name(), "--discard-writes", 1_000_000, *yes]
+    child = world.start(*back)
+    for phase in UNDONE:
+        if not _passed(child, phase, "undone") and child.reaches(phase, "undone"):
+            cuts.append(phase)
+            _cut_in(world, child, phase, operator=True, event="undone")
+            child = world.start(*back)
+    world.end(child, codes=(0, USAGE))
+    print("cut in:", cuts)
+    assert world.picture() == before
+    assert world.left_over() == []
+
+
+def _passed(child: Child, phase: str, event: str) -> bool:
+    """Whether the process before this one had come to a phase already: the power does not go at once."""
+    steps = (line["step"] for line in child.journal()[: child.known] if line["event"] == event)
+    return any(step.split("/")[0].partition("-")[2] == phase.replace(" ", "-") for step in steps)
