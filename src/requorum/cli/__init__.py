@@ -1,4 +1,19 @@
-"""The command line: one module for each command; parse, call, render."""
+"""The command line: one module for each command; parse, call, render.
+
+A command imports what it works with when it is called: help and completion must not wait for that. Any Python 3 can read this
+file, and is told here if it is too old.
+"""
+
+import sys
+
+NEEDS = (3, 11)
+
+if sys.version_info < NEEDS:
+    sys.stderr.write(
+        f"requorum needs Python 3.11 or newer; this is {sys.version.split()[0]}; install its deb or rpm, which bring "
+        "their own, or run it with python3.11 (apt or dnf install python3.11)\n"
+    )
+    raise SystemExit(2)
 
 
 def run() -> None:

@@ -1,0 +1,5 @@
+"""``python -m requorum``."""
+
+from requorum.cli import run
+
+run()
