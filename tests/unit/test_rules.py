@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from requorum.verdict import values
-from requorum.verdict.rules import ANY, RULES, Facts
+from requorum.verdict.rules import ANY, RULES, Facts, facts_of
 
 from . import scripts
 
@@ -64,3 +64,10 @@ def test_there_are_examples_of_every_row() -> None:
     """A rule that nobody can see at work is not understood. M and N are for two computations that differ: test_audit.py."""
     shown = {scripts.parse(script).rule for script in EXAMPLES}
     assert shown == {rule.letter for rule in RULES} - {"M", "N"}
+
+
+def test_the_facts_of_a_row_rule_out_every_other() -> None:
+    """What --explain prints leaves one letter."""
+    for rule in RULES:
+        others = [letter for _, letters in facts_of(rule.letter) for letter in letters]
+        assert sorted([*others, rule.letter]) == [each.letter for each in RULES]

@@ -18,11 +18,13 @@ from requorum.operations.hosts import World
 from requorum.procedures import make
 from requorum.procedures.values import Plan
 from requorum.reports.plan import Planned
+from requorum.reports.survey import SurveyAndVerdict
 from requorum.run import journal as journals
-from requorum.run import runbook
+from requorum.run import runbook, trial
 from requorum.run.steps import look_again
 from requorum.survey import codec, live
 from requorum.survey.evidence import DbEvidence, Peer, Survey
+from requorum.verdict.values import REBUILD, START_AS_IS
 
 
 def plan_recovery(
@@ -56,6 +58,21 @@ def plan_recovery(
         source_id=source,
     )
     return Planned(survey=judged.survey, verdict=judged.verdict, plan=runbook.written_out(made))
+
+
+def obstacle(world: World, judged: SurveyAndVerdict, powered_off: Sequence[str] = ()) -> str:
+    """What a recovery would be refused for, with what helps; empty where nothing is known, or none is called for."""
+    if judged.verdict.kind not in (START_AS_IS, REBUILD):
+        return ""
+    try:
+        off, tools = with_members(world, judged.survey, powered_off), world.programs.folder if world.programs else ""
+        planned = make.make_plan(judged.survey, judged.verdict, run=new_run(), tools=tools, powered_off=off)
+    except RequorumError as err:
+        return "; ".join(filter(None, [err.message, err.hint]))
+    full = [member for member in planned.started if member.place.free < trial.START_BYTES]
+    return "; ".join(
+        f"room on {one.host}: only {one.place.free >> 20} MiB are free beside {one.place.data_dir}" for one in full
+    )
 
 
 def _members_named(survey: Survey, names: Sequence[str]) -> tuple[str, ...]:

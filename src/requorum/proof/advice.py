@@ -8,6 +8,7 @@ from requorum.procedures import ahead
 from requorum.survey.evidence import LiveEvidence, LogEvidence, MemberEvidence, Survey
 from requorum.verdict import values
 from requorum.verdict.findings import not_seen
+from requorum.verdict.startasis import why_not
 from requorum.verdict.values import Finding, Verdict
 from requorum.verdict.witnesses import majority
 from requorum.verdict.words import who_leads
@@ -39,6 +40,17 @@ def about_quorum(survey: Survey, verdict: Verdict, fault: str) -> tuple[Finding,
         )
         out.append(Finding(level="danger", subject="cluster", text=text))
     return tuple(out)
+
+
+def to_replace(survey: Survey, verdict: Verdict) -> list[str]:
+    """The members that cannot start on their disks while quorum holds, and hold nothing that the others lack."""
+    return [
+        member.name
+        for member in (survey.members if verdict.kind == values.REPLACE_MEMBERS else ())
+        if why_not(member)
+        and not (isinstance(member.live, LiveEvidence) and member.live.leader)
+        and not (not_seen(survey, member) or ahead.why(survey, member) or of_another_cluster(survey, member))
+    ]
 
 
 def _summary(

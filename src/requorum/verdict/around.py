@@ -47,10 +47,13 @@ def findings(survey: Survey) -> list[Finding]:
             out.append(Finding(level="danger", subject=member.name, text=text))
         if isinstance(around, Unknown):
             continue
-        out += [Finding(level=level, subject=member.name, text=text) for level, text in _of(member, around, survey)]
+        out += [
+            Finding(level=level, subject=member.name, text=text, name="stray-files")
+            for level, text in _of(member, around, survey)
+        ]
     if keys := v2_keys(survey):
         how_bad: Level = "warning" if any(_serves(member) for member in survey.members) else "danger"
-        out.append(Finding(level=how_bad, subject="cluster", text=f"{keys}: {_V2}"))
+        out.append(Finding(level=how_bad, subject="cluster", text=f"{keys}: {_V2}", name="v2-keys"))
     return out
 
 

@@ -58,7 +58,9 @@ def certificate_faults(member: MemberEvidence) -> tuple[tuple[str, str], ...]:
 def _host_findings(survey: Survey) -> list[Finding]:
     """Hosts that cannot be reached, and clocks that are apart."""
     out = [
-        Finding(level="warning", subject=host.name, text=f"cannot be reached: {host.unreachable}")
+        Finding(
+            level="warning", subject=host.name, text=f"not reached: {host.unreachable.removeprefix(f'{host.name}: ')}"
+        )
         for host in survey.hosts
         if host.unreachable
     ]
@@ -83,7 +85,7 @@ def _host_findings(survey: Survey) -> list[Finding]:
         apart = ahead.clock_ahead - behind.clock_ahead
         if apart > CLOCKS_APART_SECONDS:
             text = f"its clock is {apart:.0f} s ahead of {behind.name}'s: leases and certificates depend on it"
-            out.append(Finding(level="warning", subject=ahead.name, text=text))
+            out.append(Finding(level="warning", subject=ahead.name, text=text, name="clocks"))
     return out
 
 
@@ -96,17 +98,19 @@ def member_findings(survey: Survey, cluster: Electorate) -> list[Finding]:
             f"etcd {version} has known faults: {'; '.join(faults)}. Upgrade to {mended_in(version)} or newer once the "
             f"cluster is back"
         )
-        out.append(Finding(level="warning", subject="cluster", text=text))
+        out.append(Finding(level="warning", subject="cluster", text=text, name="known-faults"))
     for member in survey.members:
         out += [
-            Finding(level="danger" if level == "danger" else "warning", subject=member.name, text=text)
+            Finding(
+                level="danger" if level == "danger" else "warning", subject=member.name, text=text, name="certificates"
+            )
             for level, text in certificate_faults(member)
         ]
         supervised = not isinstance(member.deployment, Unknown)  # a copied data dir is only read
         if supervised and isinstance(member.place, Place) and member.place.obstacle:
             text = f"it cannot be recovered as it lies: {member.place.obstacle}: {member.place.remedy}"
             lost = isinstance(member.db, Unknown) or isinstance(member.log, Unknown)
-            out.append(Finding(level="danger" if lost else "warning", subject=member.name, text=text))
+            out.append(Finding(level="danger" if lost else "warning", subject=member.name, text=text, name="layout"))
         if not isinstance(member.deployment, Unknown) and member.deployment.fenced_by.startswith(BY_HAND):
             text = "it is fenced, and cannot start: requorum fence --lift ends that, requorum recover takes it over"
             out.append(Finding(level="warning", subject=member.name, text=text))
@@ -120,7 +124,8 @@ def member_findings(survey: Survey, cluster: Electorate) -> list[Finding]:
                 f"deleted since, unless they were set back. Keep a copy of its data before it starts"
             )
             out.append(Finding(level="info", subject=member.name, text=text))
-        out += _faults(member)
+        if member.reachable or not any(host.unreachable for host in survey.hosts if host.name == member.host):
+            out += _faults(member, unseen=not_seen(survey, member))
         if member in cluster.counted and not isinstance(member.log, Unknown) and not isinstance(member.db, Unknown):
             reason = why_not(member)
             swallow = "swallow" in reason
@@ -141,7 +146,7 @@ def member_findings(survey: Survey, cluster: Electorate) -> list[Finding]:
     return out
 
 
-def _faults(member: MemberEvidence) -> list[Finding]:
+def _faults(member: MemberEvidence, *, unseen: bool) -> list[Finding]:
     out: list[Finding] = []
     if isinstance(member.log, LogEvidence) and member.log.end == SHORT:
         text = (
@@ -153,7 +158,8 @@ def _faults(member: MemberEvidence) -> list[Finding]:
     for part, what in (("log", member.log), ("db", member.db)):
         if isinstance(what, Unknown):
             if what.unknown and not (part == "log" and isinstance(member.db, Unknown)):
-                out.append(Finding(level="warning", subject=member.name, text=f"no {part}: {what.unknown}"))
+                text = f"{f'{part} not read' if unseen else f'no {part}'}: {what.unknown}"
+                out.append(Finding(level="warning", subject=member.name, text=text))
             continue
         for fault in what.faults[:3]:
             name = fault.path.rsplit("/", 1)[-1]

@@ -37,7 +37,7 @@ def findings(survey: Survey) -> list[Finding]:
             continue
         for hazard in config.hazards:
             text = f"{hazard.where}: {hazard.setting}: {hazard.effect}; {hazard.remedy}"
-            found.append(Finding(level=hazard.level, subject=member.name, text=text))
+            found.append(Finding(level=hazard.level, subject=member.name, text=text, name=hazard.kind))
         found += [*_unknown(member, config, survey), *_quota(member, config), *_impostor(member, config, survey)]
         if member.unresolved:
             text = f"from {member.host}, names of its configuration do not resolve: {', '.join(member.unresolved)}"

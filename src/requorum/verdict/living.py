@@ -89,12 +89,17 @@ def in_its_place(alive: Living, survey: Survey, cluster: Electorate) -> str:
     stopped = [member.name for member in missing if member.name in sound and member.name not in running]
     ill = [member.name for member in missing if member.name not in (*sound, *unseen, *removed)]
     words = [f"{len(alive.led)} of {len(cluster.voters) or len(survey.members)} members serve and have a leader"]
-    words += [f"start the etcd of {name}: its disk is sound" for name in stopped]
+    words += map(to_start, stopped)
     words += [f"the etcd of {name} runs and has no leader: can it reach the others?" for name in running]
     words += [f"{name} was removed from the cluster" for name in removed]
     words += [f"replace {', '.join(ill)} (never restore one)"] if ill else []
     words += [f"{', '.join(unseen)} could not be looked at: nothing is said of it"] if unseen else []
     return "; ".join(words)
+
+
+def to_start(name: str) -> str:
+    """What is said of a member that is merely stopped."""
+    return f"start the etcd of {name}: its disk is sound"
 
 
 def _another_cluster(apart: Sequence[MemberEvidence], cluster: Electorate) -> str:

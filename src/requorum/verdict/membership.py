@@ -16,7 +16,6 @@ from requorum.survey.evidence import (
     MemberConfig,
     MemberEvidence,
     Survey,
-    Unknown,
     VoterSet,
 )
 from requorum.survey.lineage import agrees, heads
@@ -118,9 +117,6 @@ def _along(
     findings = list(before)
     counted = [member for member in own if head is None or agrees(member, head, survey.forks)]
     rivals = [member for member in own if member not in counted]
-    for member in counted:
-        if isinstance(member.log, Unknown) and isinstance(member.db, Unknown):
-            findings.append(Finding(level="warning", subject=member.name, text=f"nothing to read: {member.db.unknown}"))
     seen = witnesses(counted, head, (), who, survey.forks, {})
     agreeing = counted
     counted, sets = voter_sets(counted, head, seen, findings)

@@ -203,6 +203,40 @@ RULES = (
 )
 
 
+_IN_WORDS = {
+    "clusters": {"one": "the disks are of one cluster", "several": "the disks are not of one known cluster"},
+    "alive": {
+        "none": "no member answers with a leader",
+        "led": "fewer members than a quorum answer with a leader",
+        "quorum": "a quorum answers with a leader",
+        "all": "every member answers with a leader",
+        _LIVES: "a member answers with a leader",
+    },
+    "conflict": {
+        "none": "nothing contradicts what is served",
+        "false quorum": "a stopped disk contradicts what is served",
+        "different data": "the members that serve contradict each other",
+    },
+    "data": {"same": "the members' data agrees, or a majority settles it", "tie": "the members' data differs"},
+    "histories": {"one|decided": "there is one history to go on with", "open": "there are several histories"},
+    "start": {"can": "the disks can be started as they are", "cannot": "the disks cannot be started as they are"},
+    "sources": {"some": "there is something to rebuild from", "none": "nothing was found to rebuild from"},
+    "audit": {"agrees": "a second count of the loss agrees", "disagrees": "a second count of the loss disagrees"},
+    "read": {"all": "everything could be read", "not all": "not everything could be read"},
+}
+
+
+def facts_of(letter: str) -> list[tuple[str, list[str]]]:
+    """The way to a row: each of its facts in words, with the letters of the rows that it is the first to rule out."""
+    rule, left, way = next(rule for rule in RULES if rule.letter == letter), list(RULES), []
+    for fact, words in _IN_WORDS.items():
+        if value := getattr(rule, fact):
+            out = [other for other in left if not {ANY, *value.split("|")} & set(getattr(other, fact).split("|"))]
+            left = [other for other in left if other not in out]
+            way.append((words[value], [other.letter for other in out]))
+    return way
+
+
 def why_of(letter: str) -> str:
     """Why there is such a row."""
     return next((rule.why for rule in RULES if rule.letter == letter), "")

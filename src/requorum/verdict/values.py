@@ -22,11 +22,13 @@ SNAPSHOT = "snapshot"
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Finding:
-    """Something that the operator should know about a member or a file. ``level``: info, warning or danger."""
+    """Something that the operator should know about a member or a file. ``level``: info, warning or danger. A warning
+    that may stand for long has a ``name``, by which an inventory accepts it."""
 
     level: Level
     subject: str
     text: str
+    name: str = ""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
