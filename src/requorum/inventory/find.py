@@ -1,5 +1,6 @@
 """Which inventory is meant: requorum's own file, Ansible's, or plain host names."""
 
+import difflib
 import os
 import re
 from collections.abc import Mapping
@@ -42,7 +43,15 @@ def open_inventory(
     return replace(found, notes=(*found.notes, *beside))
 
 
-def _open(path: Path | None, typed: Mapping[str, str]) -> Inventory:
+def host_names(path: Path | None) -> list[str]:
+    """The hosts of an inventory by its files alone: Ansible, whose plugins may call anybody, is not asked."""
+    path = _named(path)
+    if _is_own(path):
+        return [host.name for host in own.load(path).hosts]
+    return [host.name for host in kubespray_hosts(ansible.load(path, use_ansible=False))]
+
+
+def _named(path: Path | None) -> Path:
     if path is None:
         path = next((Path(name) for name in DEFAULTS if Path(name).is_file()), None)
         if path is not None:
@@ -52,6 +61,11 @@ def _open(path: Path | None, typed: Mapping[str, str]) -> Inventory:
             "no inventory was named",
             hint="name one with -i FILE or hosts with --hosts A,B,C, or give data dirs: requorum survey DIR…",
         )
+    return path
+
+
+def _open(path: Path | None, typed: Mapping[str, str]) -> Inventory:
+    path = _named(path)
     if not _is_own(path):
         return _of_ansible(path, typed)
     found = own.load(path)
@@ -70,8 +84,9 @@ def _of_ansible(path: Path, typed: Mapping[str, str]) -> Inventory:
     configured = settings.load(os.environ, Path.cwd())
     hosts = kubespray_hosts(read, {**configured.ways, **typed})
     if not any("etcd" in host.roles for host in hosts):
+        near = difflib.get_close_matches("etcd", {group for host in read.hosts for group in host.groups}, n=1)
         raise UsageError(
-            f"{path}: no host is in the group etcd",
+            f"{path}: no host is in the group etcd" + (f" (is {near[0]!r} meant to be it?)" if near else ""),
             hint="Kubespray's inventories have that group; otherwise name the hosts: --hosts A,B,C",
         )
     folder = path.resolve() if path.is_dir() else path.resolve().parent
@@ -83,13 +98,16 @@ def _of_ansible(path: Path, typed: Mapping[str, str]) -> Inventory:
         if any(host.etcd_events_cluster_enabled for host in hosts)
         else {}
     )
+    said = next(filter(None, (host.variables.get("requorum_accepted") for host in read.hosts)), None)
+    accepted, faults = own.accepted_in(path, said)
     return Inventory(
         path=path.resolve(),
         cluster=name,
         hosts=tuple(_host(host) for host in hosts),
         tools=None,
         snapshots=(),
-        notes=tuple(dict.fromkeys((*read.notes, *notes))),
+        notes=tuple(dict.fromkeys((*read.notes, *notes, *faults))),
+        accepted=accepted,
         others=others,
     )
 

@@ -15,7 +15,9 @@ It names hosts and roles only: member names, URLs, directories and certificates 
 configuration. Paths are relative to the file's folder.
 """
 
-from collections.abc import Mapping
+import datetime
+import difflib
+from collections.abc import Collection, Mapping
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any
@@ -49,6 +51,15 @@ class Host:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class Accepted:
+    """A warning of ``requorum check`` that the operator has decided to live with, on a ``date`` (ISO) and for a ``reason``."""
+
+    name: str
+    date: str
+    reason: str
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class Inventory:
     """The hosts of one cluster. ``tools`` is where to look for etcd's programs first, ``others`` how the etcds of other clusters
     are deployed on the same hosts, by what each is called."""
@@ -60,6 +71,7 @@ class Inventory:
     snapshots: tuple[str, ...]
     notes: tuple[str, ...] = ()
     others: Mapping[str, Named] = field(default_factory=dict)
+    accepted: tuple[Accepted, ...] = ()
 
     @property
     def folder(self) -> Path:
@@ -105,6 +117,20 @@ def load(path: Path) -> Inventory:
     return _Reader(path.resolve()).inventory(data)
 
 
+def choices(typed: object, known: Collection[str]) -> str:
+    """The hint for a word that is none of those known."""
+    near = difflib.get_close_matches(str(typed), known, n=1)
+    return (f"did you mean {near[0]!r}? " if near else "") + f"known: {', '.join(known)}"
+
+
+def accepted_in(path: Path, data: object) -> tuple[tuple[Accepted, ...], tuple[str, ...]]:
+    """The warnings that an inventory accepts; or none, and a note that says what is wrong: this must not hold up a recovery."""
+    try:
+        return _Reader(path).accepted(data or {}), ()
+    except UsageError as err:
+        return (), (f"no warning is accepted: {err.message}; {err.hint}",)
+
+
 class _Reader:
     def __init__(self, path: Path) -> None:
         self.path = path
@@ -117,7 +143,7 @@ class _Reader:
             raise self.fail(f"{where} must be a mapping")
         for key in data:
             if key not in allowed:
-                raise self.fail(f"{where} has an unknown key {key!r}", hint=f"known keys: {', '.join(allowed)}")
+                raise self.fail(f"{where} has an unknown key {key!r}", hint=choices(key, allowed))
         return data
 
     def below(self, value: Any, where: str) -> Path:
@@ -131,7 +157,9 @@ class _Reader:
         return str(place) if place.host and place.whole else str(self.below(value, "snapshots"))
 
     def inventory(self, data: Any) -> Inventory:
-        top = self.mapping(data, "the file", ("schema", "cluster", "clusters", "tools", "snapshots", "hosts"))
+        top = self.mapping(
+            data, "the file", ("schema", "cluster", "clusters", "tools", "snapshots", "hosts", "accepted")
+        )
         if "schema" not in top:
             raise self.fail(f"it does not say what it is: begin it with the line 'schema: {SCHEMA}'")
         if top["schema"] != SCHEMA:
@@ -149,6 +177,7 @@ class _Reader:
         for name in (cluster, *map(str, others)):
             if not name.replace("-", "").replace("_", "").replace(".", "").isalnum():
                 raise self.fail(f"the cluster's name {name!r} has characters other than letters, digits and -_.")
+        accepted, notes = accepted_in(self.path, top.get("accepted"))
         return Inventory(
             path=self.path,
             cluster=cluster,
@@ -156,7 +185,25 @@ class _Reader:
             tools=self.below(top["tools"], "tools") if top.get("tools") else None,
             snapshots=tuple(self.snapshot(entry, hosts) for entry in snapshots),
             others={str(name): self.etcd(body or {}, f"cluster {name}") for name, body in others.items()},
+            accepted=accepted,
+            notes=notes,
         )
+
+    def accepted(self, data: object) -> tuple[Accepted, ...]:
+        example = "write it as NAME: {date: 2026-12-01, reason: WHY}"
+        if not isinstance(data, dict) or not all(isinstance(body, dict) for body in data.values()):
+            raise self.fail("accepted must map the names of warnings to a date and a reason", hint=example)
+        found = []
+        for name, body in data.items():
+            said = self.mapping(body, f"accepted: {name}", ("date", "reason"))
+            try:
+                date = datetime.date.fromisoformat(str(said.get("date")))
+            except ValueError as err:
+                raise self.fail(f"accepted: {name} needs a date", hint=example) from err
+            if not said.get("reason"):
+                raise self.fail(f"accepted: {name} needs a reason", hint=example)
+            found.append(Accepted(name=str(name), date=str(date), reason=str(said["reason"])))
+        return tuple(found)
 
     def host(self, name: str, body: Any) -> Host:
         where = f"host {name}"
@@ -164,7 +211,8 @@ class _Reader:
         data = self.mapping(body or {}, where, known)
         roles = data.get("roles") or ["etcd"]
         if not isinstance(roles, list) or any(role not in ROLES for role in roles):
-            raise self.fail(f"{where}: roles must be a list out of {', '.join(ROLES)}")
+            odd = next(role for role in roles if role not in ROLES) if isinstance(roles, list) else ""
+            raise self.fail(f"{where}: roles must be a list out of {', '.join(ROLES)}", hint=choices(odd, ROLES))
         etcd = self.etcd(data.get("etcd") or {}, where)
         remote = any(data.get(key) for key in ("address", "user", "port", "key", "ssh_args"))
         address = self.address(name, data, where) if etcd.supervised or remote else HERE
@@ -175,7 +223,7 @@ class _Reader:
         named = NAMED.get(kind)
         data = self.mapping(body, f"{where}: etcd", ("deployment", *(named.keys if named else body)))
         if named is None:
-            raise self.fail(f"{where}: deployment {kind!r} is not known", hint=f"known: {', '.join(NAMED)}")
+            raise self.fail(f"{where}: deployment {kind!r} is not known", hint=choices(kind, NAMED))
         try:
             return named.read(data, self.path.parent)
         except ValueError as err:
