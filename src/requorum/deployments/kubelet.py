@@ -61,6 +61,11 @@ def read(host: Connection) -> Kubelet:
     )
 
 
+def runtime_fault(host: Connection) -> str:
+    """Why its container runtime does not answer; empty where it does."""
+    return host.call(containers.fault_of, read(host).socket)
+
+
 def lacks_image(host: Connection, image: str) -> str:
     """Which image a pod lacks on this host, and what brings it; empty where none is known to, or the runtime is down."""
     socket = read(host).socket

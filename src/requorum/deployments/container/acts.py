@@ -50,12 +50,17 @@ def lift(
     host: Connection, deployment: ContainerDeployment, run: str, changes: Mapping[str, str], _: Mapping[str, str]
 ) -> None:
     """Make the changes where the settings stand, and take the fence away; originals stay set aside for a rollback."""
+    amend(host, deployment, run, changes)
+    host.call(units.release, [deployment.service.unit], "")
+
+
+def amend(host: Connection, deployment: ContainerDeployment, run: str, changes: Mapping[str, str]) -> None:
+    """Change settings for the next start; originals stay set aside."""
     service = deployment.service
     if changes and service.config:
         _rewrite(host, Path(service.config), run, lambda raw: settings.edited_yaml(raw, changes))
     elif changes:
         _change(host, deployment, run, changes)
-    host.call(units.release, [service.unit], "")
 
 
 def _rewrite(host: Connection, path: Path, run: str, change: Callable[[bytes], bytes]) -> None:

@@ -131,6 +131,12 @@ def lift(
     host.call(files.write_like, deployment.config_file, raw, aside)
 
 
+def amend(host: Connection, deployment: ProcessDeployment, run: str, changes: Mapping[str, str]) -> None:
+    """Change settings for the next start; originals stay set aside."""
+    host.call(files.keep_aside, deployment.config_file, run)
+    lift(host, deployment, run, changes, {})
+
+
 def forget(_: Connection, __: ProcessDeployment) -> None:
     """A process has no settings that are for its first start only."""
 

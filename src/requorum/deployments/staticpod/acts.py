@@ -243,6 +243,18 @@ def lift(
     parked.replace(host, own, run, manifest.edited(raw, changes, str(own), _node(deployment)))
 
 
+def amend(host: Connection, deployment: StaticPodDeployment, run: str, changes: Mapping[str, str]) -> None:
+    """Change the manifest where it lies, upon which kubelet restarts the pod; the original stays set aside."""
+    own = Path(deployment.manifest)
+    raw, kept = (
+        manifest.edited(parked.read(host, own), changes, str(own), _node(deployment)),
+        parked.kept_path(own, run),
+    )
+    host.call(files.make_dir, kept.parent)
+    host.call(files.link_durably, own, kept)
+    parked.replace(host, own, run, raw)
+
+
 def forget(_: Connection, __: StaticPodDeployment) -> None:
     """A manifest has no settings that are for the first start only: another manifest would be another pod."""
 

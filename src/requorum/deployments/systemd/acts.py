@@ -61,6 +61,14 @@ def lift(
 
     Settings ``for_now`` hold until :func:`forget` or the next boot, where the unit is configured by variables.
     """
+    amend(host, deployment, run, changes)
+    flags = settings.from_flags(unitsettings.understood(host, deployment).command.argv)
+    lines = [f"{settings.variable_of(name)}={value}\n" for name, value in for_now.items() if name not in flags]
+    host.call(units.release, [deployment.unit], "" if deployment.config else "".join(lines))
+
+
+def amend(host: Connection, deployment: SystemdDeployment, run: str, changes: Mapping[str, str]) -> None:
+    """Change settings for the next start; originals stay set aside."""
     if changes and deployment.config:
         path = Path(deployment.config)
         host.call(files.keep_aside, path, run)
@@ -68,9 +76,6 @@ def lift(
         host.call(files.write_like, path, raw, files.aside(path, run))
     elif changes:
         _change(host, deployment, run, changes)
-    flags = settings.from_flags(unitsettings.understood(host, deployment).command.argv)
-    lines = [f"{settings.variable_of(name)}={value}\n" for name, value in for_now.items() if name not in flags]
-    host.call(units.release, [deployment.unit], "" if deployment.config else "".join(lines))
 
 
 def forget(host: Connection, deployment: SystemdDeployment) -> None:
