@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import IO, ParamSpec, Protocol, Self, TypeVar
 
 from requorum.errors import Unreachable
-from requorum.hosts import bundle, busy, openssh
+from requorum.hosts import bundle, busy, openssh, trace
 from requorum.hosts.address import Address
 from requorum.hosts.channel import Channel
 from requorum.hosts.everywhere import at_once
@@ -87,6 +87,7 @@ class Here:
 
     def call(self, function: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
         """Call it."""
+        trace.call(self.name, function, args)
         return function(*args, **kwargs)
 
     @contextlib.contextmanager
@@ -135,6 +136,7 @@ class OverSsh:
     def call(self, function: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
         """Send it, and wait as long as the function may take."""
         channel = self._connected()
+        trace.call(self.name, function, args)
         if isinstance(channel, Shell):
             return channel.call(function, *args, **kwargs)
         result: T = channel.call(function, args, kwargs)
@@ -204,6 +206,7 @@ class OverSsh:
         argv = openssh.client_args(self.address, self.control, master=True)
         with contextlib.suppress(FileNotFoundError):
             self.control.unlink()  # of a master that died
+        trace.command("this machine", argv)
         command = openssh.as_root(_START.format(pythons), [bundle.BOOT], password=bool(self.password))
         session = openssh.Session(argv, command, self.password)
         raw = bundle.made()

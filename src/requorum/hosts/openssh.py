@@ -179,6 +179,13 @@ def why(name: str, address: Address, said: str) -> Unreachable:
     return Unreachable(f"{name}: {text}", hint=hint_of(address, said), hosts=(name,))
 
 
+def login(address: Address) -> str:
+    """What a person types to log in to a host."""
+    way = f"ProxyCommand={through(address.via)}" if address.via else ""
+    pairs = (("-p", str(address.port or "")), ("-i", address.key), ("-o", way), ("-l", address.user))
+    return shlex.join(["ssh", *(word for pair in pairs if pair[1] for word in pair), *address.ssh_args, address.host])
+
+
 def hint_of(address: Address, said: str) -> str:
     """What helps against what ssh, or sudo behind it, said of a host: by its address, as ssh may not know its name."""
     port = ["-p", str(address.port)] if address.port else []
