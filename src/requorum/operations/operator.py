@@ -10,7 +10,8 @@ from dataclasses import dataclass
 from typing import Protocol
 
 from requorum.errors import Refused
-from requorum.procedures.values import Step
+from requorum.procedures import outage
+from requorum.procedures.values import Plan, Step
 from requorum.reports.plan import Planned
 
 
@@ -64,12 +65,14 @@ class Operator:
     """``yes``: nobody is asked, and nothing is done but what was agreed to: ``confirm`` must be the cluster's name (of several
     clusters all names, with commas).
     ``attended``: there is somebody to ask. ``ask`` shows a text, and returns whether they typed the name that it is given.
+    ``agree`` shows what will be stopped, and returns whether they said yes; by default that is not asked.
     ``show`` shows what is about to be done. ``watch`` is entered for as long as a run goes on."""
 
     yes: bool = False
     confirm: str = ""
     attended: bool = False
     ask: Callable[[str, str], bool] = lambda _text, _name: False
+    agree: Callable[[str, str], bool] = lambda _text, _name: True
     show: Callable[[Planned], object] = lambda _planned: None
     watch: Callable[[], AbstractContextManager[Watch]] = lambda: nullcontext(Silent())
 
@@ -88,6 +91,11 @@ class Operator:
             raise Refused(
                 f"not confirmed: {what}", changed="nothing was changed", hint=f"for this cluster: --confirm {cluster}"
             )
+
+    def gate_outage(self, plan: Plan) -> None:
+        """Go on only with consent to what a recovery stops first; a replacement stops nothing that serves."""
+        if not self.yes and plan.kind != "replace member" and not self.agree(outage.announcement(plan), plan.cluster):
+            raise Refused("not confirmed", changed="nothing was changed")
 
     def gate(self, text: str, cluster: str) -> None:
         """Go on only with consent to ``text``."""

@@ -22,11 +22,12 @@ from requorum.proof.prove import Proof
 from requorum.reports.plan import Planned
 from requorum.reports.runs import LeftFenced, Recovery, Snapshot
 from requorum.reports.survey import SurveyAndVerdict
-from requorum.run import alive, execute, fetch, lock, wayout
+from requorum.run import alive, execute, fetch, lock, runbook, wayout
 from requorum.run import journal as journals
 from requorum.run.context import Context
 from requorum.run.journal import Journal
 from requorum.run.steps import finish_snapshot, join_anew, look_again, pin_images, restore_beside, start_services
+from requorum.state import state_folder
 from requorum.verdict.decide import decide
 
 
@@ -60,6 +61,7 @@ def begin(planned: Planned, world: World, operator: Operator) -> Recovery:
     """Carry out what was planned just now; what was surveyed is kept beside the run's journal."""
     operator.show(planned)
     operator.gate_name(planned.plan.cluster)
+    operator.gate_outage(planned.plan)
     return _whole(carry_out(begun(planned, world.connections), world.programs, operator, fresh=True))
 
 
@@ -78,6 +80,7 @@ def recover_saved(plan: Plan, at: Where, operator: Operator) -> Recovery:
     programs = hosts.programs_of_plan(plan, at)
     with hosts.of_plan(plan, at) as connections:
         _gate_world(plan, connections, programs, operator)
+        operator.gate_outage(plan)
         return _whole(carry_out(_journal(plan, connections), programs, operator, fresh=True))
 
 
@@ -94,6 +97,14 @@ def resume(
         leaving = _gate_absent(journal, without)
         programs = hosts.programs_of_plan(journal.plan, at)
         return _whole(carry_out(journal, programs, operator, take_over=take_over, leaving=leaving))
+
+
+def remaining(run: str, at: Where) -> list[str]:
+    """What is left of a run, as the lines of a runbook; changes nothing on its hosts."""
+    with opened(run, at) as journal:
+        if journal.state:
+            raise UsageError(f"run {run} is {journal.state}", hint=wayout.hint(journal))
+        return runbook.rest_as_text(journal.plan, tuple(journal.done))
 
 
 def _gate_absent(journal: Journal, without: Sequence[str]) -> dict[str, str]:
@@ -184,7 +195,7 @@ def _midway(journal: Journal, err: OSError | RequorumError) -> StoppedMidway:
 
 
 def _journal(plan: Plan, connections: Connections) -> Journal:
-    if (journals.state_folder() / "runs" / plan.run).exists():
+    if (state_folder() / "runs" / plan.run).exists():
         raise UsageError(f"run {plan.run} has already started", hint=f"requorum resume {plan.run}")
     return journals.create(plan, connections)
 

@@ -1,5 +1,6 @@
 """Put everything back as it was before a run."""
 
+import contextlib
 from collections.abc import Sequence
 from dataclasses import replace
 from functools import partial
@@ -55,6 +56,9 @@ def roll_back(
         _gate_lost_journal(context)
         since = writes_since(context) if journal.state != journals.ROLLING_BACK else 0
         _gate(context, operator, since, discard_writes)
+        if since:
+            with contextlib.suppress(RequorumError):  # for the record: no rollback hangs on it
+                journal.write(journals.DISCARDING, here_only=True, writes=since)
         with operator.watch() as watch:
             context = replace(context, interrupted=watch.interrupted)
             undone, left = anyio.run(partial(rollback_run.roll_back, context, watch))

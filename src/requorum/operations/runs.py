@@ -12,12 +12,12 @@ from requorum.errors import Refused, RequorumError, Unreachable, UsageError
 from requorum.hosts import files, setaside
 from requorum.hosts.connection import Connections
 from requorum.hosts.everywhere import at_once
-from requorum.operations import hosts, recover
+from requorum.operations import hosts, records, recover
 from requorum.operations.hosts import Where
 from requorum.operations.operator import Operator
 from requorum.procedures import make
 from requorum.procedures.values import PlanMember, snap_work_of, trees_of, wal_work_of, work_of
-from requorum.reports.runs import RunOnHosts, RunRow, Runs
+from requorum.reports.runs import RunOnHosts, Runs
 from requorum.run import fetch, lock, rollback, wayout
 from requorum.run import journal as journals
 from requorum.run.journal import Journal
@@ -37,9 +37,11 @@ def known(at: Where) -> Runs:
                 for run in fetch.known(world.inventory, world.connections)
             ]
     begun, faults = journals.all_runs()
+    rows, lost = records.closed()
+    rows += map(records.of, at_once(partial(_as_hosts_say, at), begun))
     return Runs(
-        runs=tuple(_row(journal) for journal in at_once(partial(_as_hosts_say, at), begun)),
-        unreadable=tuple(faults),
+        runs=tuple(sorted(rows, key=lambda row: row.began)),
+        unreadable=(*faults, *lost),
         on_hosts=tuple(elsewhere),
     )
 
@@ -51,31 +53,6 @@ def _as_hosts_say(where: Where, journal: Journal) -> Journal:
     with contextlib.suppress(RequorumError, OSError), hosts.of_plan(journal.plan, where) as connections:
         return journals.load(journal.plan.run, connections)
     return journal
-
-
-def _row(journal: Journal) -> RunRow:
-    return RunRow(
-        run=journal.plan.run,
-        cluster=journal.plan.cluster,
-        verdict=journal.plan.kind,
-        state=_state_of(journal),
-        done=len(journal.done),
-        undone=len(journal.undone),
-        steps=sum(len(phase.steps) for phase in journal.plan.phases),
-        last_sign=journal.last_sign,
-        left=tuple(member.host for member in rollback.open_members(journal)) if _is_partly_back(journal) else (),
-    )
-
-
-def _is_partly_back(journal: Journal) -> bool:
-    """Whether a rollback has come to its end on some hosts, and not on others."""
-    still_open = rollback.open_members(journal)
-    return journal.state == journals.ROLLING_BACK and 0 < len(still_open) < len(journal.plan.members)
-
-
-def _state_of(journal: Journal) -> str:
-    """What has become of a run."""
-    return journal.state or ("stopped or running" if journal.begun else "not begun")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -122,9 +99,9 @@ def _gate_state(journal: Journal, without: Sequence[str]) -> None:
         run, given_up = journal.plan.run, "".join(f" --without {one}" for one in left)
         hint = f"; if {', '.join(left)} is gone for good: requorum cleanup {run}{given_up}"
         raise Refused(
-            f"run {run} is {_state_of(journal)}",
+            f"run {run} is {records.state_of(journal)}",
             changed="nothing was removed",
-            hint=wayout.hint(journal) + (hint if _is_partly_back(journal) else ""),
+            hint=wayout.hint(journal) + (hint if records.is_partly_back(journal) else ""),
         )
 
 
@@ -177,5 +154,5 @@ def _remove(journal: Journal, members: Sequence[PlanMember], connections: Connec
             host.call(files.remove_made, Path(folder).parent / lock.BUSY)
             host.call(files.remove_if_empty, Path(folder).parent)
         kinds.of(member.deployment).remove_set_aside(host, member.deployment, run)
-    files.remove_made(journal.folder)
+    records.close(journal)
     return kept

@@ -44,6 +44,7 @@ def recover_all(
     for found, _ in planned:
         operator.show(found)
         operator.gate_name(found.plan.cluster)
+        operator.gate_outage(found.plan)
     journals: list[tuple[Journal, World]] = []
     try:
         for found, world in planned[1:]:

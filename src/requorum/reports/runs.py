@@ -75,7 +75,13 @@ class Rollback:
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RunRow:
     """A run that was begun on this machine: how many of its steps are done and undone, and when it last wrote (UTC); the hosts on
-    which a rollback has ``left`` its part."""
+    which a rollback has ``left`` its part.
+
+    ``by`` are all who worked on it, as ``user@machine``, first the one who ``began`` it. ``plan_sha256`` is that of its
+    plan.json. ``seconds`` go from its beginning to its first end; None before. ``loss`` is in words what ``predicted_lost_max``
+    and ``unproven`` say. ``cleaned_up`` (UTC) and ``cleaned_by`` are empty while its old data is kept.
+    ``set_aside_writes`` were accepted since, and taken out of service by a rollback from here; -1 where no member told.
+    """
 
     run: str
     cluster: str
@@ -86,6 +92,17 @@ class RunRow:
     steps: int
     last_sign: str
     left: tuple[str, ...] = ()
+    by: tuple[str, ...] = ()
+    began: str = ""
+    plan_sha256: str = ""
+    source: str = ""
+    loss: str = ""
+    predicted_lost_max: int | None = None
+    unproven: str = ""
+    seconds: float | None = None
+    set_aside_writes: int = 0
+    cleaned_up: str = ""
+    cleaned_by: str = ""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

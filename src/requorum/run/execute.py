@@ -207,12 +207,22 @@ def _stopped(context: Context, phase: Phase, failures: list[tuple[Step, Exceptio
         return first
     what = "; ".join(f"{step.who or 'the cluster'}: {text_of(err)}" for step, err in failures)
     hints = dict.fromkeys(err.hint for _, err in failures if isinstance(err, RequorumError) and err.hint)
-    rest = runbook.rest_as_text(journal.plan, tuple(journal.done))
     return StoppedMidway(
         f"stopped in '{phase.title}': {what}",
-        changed=f"{wayout.changed(journal)}\n\nWhat is left, by hand:\n" + "\n".join(rest),
+        changed=f"{wayout.changed(journal)}\nWhat is left, by hand: {_rest(journal)}",
         hint="; ".join([*hints, wayout.hint(journal, gone, wayout.unwritable_hosts(journal.plan, failures))]),
     )
+
+
+def _rest(journal: Journal) -> str:
+    """The path of a file with the steps that are left; the steps themselves where no file can be written."""
+    path, text = journal.folder / "runbook.txt", "\n".join(runbook.rest_as_text(journal.plan, tuple(journal.done)))
+    shown = "".join(char if char.isprintable() or char == "\n" else "\ufffd" for char in text)  # cat would obey a host
+    try:
+        files.write_durably(path, f"{shown}\n".encode())
+    except OSError:
+        return f"\n{text}"
+    return f"{path} (resume --runbook prints it)"
 
 
 def _not_locked(context: Context, step: Step, err: Exception, gone: list[str]) -> RequorumError:

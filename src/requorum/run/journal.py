@@ -6,6 +6,8 @@ aside there. A host is believed about itself: what one of them says of another, 
 
 import datetime
 import errno
+import functools
+import getpass
 import json
 import os
 import re
@@ -24,12 +26,13 @@ from requorum.procedures.inforce import Decision, LastLook, in_force
 from requorum.procedures.values import Plan, PlanMember, StepKind, work_of
 from requorum.procedures.without import without
 from requorum.run.believed import Line, believed
+from requorum.state import state_folder
 from requorum.survey import codec
 
 _RUN_NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9-]*")
 BEGIN, DONE, FAILED, UNDONE = "begin", "done", "failed", "undone"
 FINISHED, ROLLING_BACK, ROLLED_BACK = "finished", "rolling back", "rolled back"
-LEFT_OUT = "left out"
+LEFT_OUT, DISCARDING = "left out", "discarding"
 ROOM = 1 << 20
 """Bytes to which a journal may grow whatever fills the disk: its longest lines, decision and proof, have some kilobytes."""
 R = TypeVar("R")
@@ -37,13 +40,14 @@ _ONE_WAY = ("", FINISHED, ROLLING_BACK, ROLLED_BACK)
 """A run's state never goes back: of what several machines wrote down, the furthest counts, in whatever order it is read."""
 
 
-def state_folder() -> Path:
-    """Where runs are kept: ``REQUORUM_STATE_DIR``, else the user's XDG state folder."""
-    named = os.environ.get("REQUORUM_STATE_DIR")
-    if named:
-        return Path(named)
-    base = os.environ.get("XDG_STATE_HOME") or Path.home() / ".local" / "state"
-    return Path(base) / "requorum"
+@functools.cache
+def operator_here() -> str:
+    """Who runs this, as ``user@machine``; under sudo, who called that."""
+    try:
+        user = os.environ.get("SUDO_USER") or getpass.getuser()
+    except (KeyError, OSError):
+        user = f"uid {os.getuid()}"
+    return f"{user}@{os.uname().nodename}"
 
 
 @dataclass(slots=True)
@@ -51,7 +55,9 @@ class Journal:
     """An open journal and what it says so far.
 
     ``plan`` is the one in force: what the operator ``agreed`` to, until the fenced disks were read again. ``absent`` are hosts
-    that cannot be asked now, and why; ``left_out`` those without which the run goes on for good.
+    that cannot be asked now, and why; ``left_out`` those without which the run goes on for good. ``operators`` says when each
+    ``user@machine`` first wrote to it, ``reached`` when each kind of event first came. ``discarded`` are the writes that a
+    rollback was allowed to take out of service.
     """
 
     folder: Path
@@ -62,6 +68,9 @@ class Journal:
     undone: set[str] = field(default_factory=set)
     state: str = ""
     last_sign: str = ""
+    discarded: int = 0
+    operators: dict[str, str] = field(default_factory=dict)
+    reached: dict[str, str] = field(default_factory=dict)
     absent: dict[str, str] = field(default_factory=dict)
     left_out: dict[str, str] = field(default_factory=dict)
     agreed: Plan = field(init=False)
@@ -80,7 +89,7 @@ class Journal:
         ``here_only``: nothing is written on any member, because they are not locked yet.
         """
         stamp = datetime.datetime.now(datetime.UTC).isoformat(timespec="milliseconds")
-        line = {"at": stamp, "event": event, "step": step, "member": member, **more}
+        line = {"at": stamp, "event": event, "step": step, "member": member, "by": operator_here(), **more}
         raw = json.dumps(line, separators=(",", ":")).encode() + b"\n"
         try:
             linefile.append_durably(self.path, raw)
@@ -121,7 +130,10 @@ class Journal:
 
     def _take(self, line: dict[str, Any]) -> None:
         event, step = line.get("event"), str(line.get("step", ""))
-        self.last_sign = max(self.last_sign, str(line.get("at", "")))
+        when = str(line.get("at", ""))
+        self.last_sign = max(self.last_sign, when)
+        for firsts, key in ((self.operators, str(line.get("by", ""))), (self.reached, str(event))):
+            firsts[key] = min(firsts.get(key, when), when)
         if event == BEGIN:
             self.begun.add(step)
         elif event == DONE:
@@ -133,6 +145,8 @@ class Journal:
         elif event == LEFT_OUT:
             self.left_out[str(line.get("host"))] = str(line.get("why"))
             self._settle()
+        elif event == DISCARDING and isinstance(line.get("writes"), int):
+            self.discarded = line["writes"]
         elif event in _ONE_WAY:
             self.state = max(self.state, str(event), key=_ONE_WAY.index)
 
@@ -231,6 +245,10 @@ def load_plan(run: str) -> Plan:
 
 def _folder_of(run: str) -> Path:
     folder = state_folder() / "runs" / run
+    if is_run_name(run) and not folder.is_dir() and (state_folder() / "records" / run).is_dir():
+        raise UsageError(
+            f"there is no run {run} here any more: it was cleaned up", hint=f"requorum runs {run} shows its record"
+        )
     if not is_run_name(run) or not folder.is_dir():
         raise UsageError(
             f"there is no run {run} here",

@@ -1,0 +1,92 @@
+"""The record of a run: read off its journal, and kept for good when its old data goes."""
+
+import datetime
+import itertools
+import os
+from dataclasses import replace
+
+import msgspec
+
+from requorum.hosts import files
+from requorum.reports.runs import RunRow
+from requorum.run import journal as journals
+from requorum.run import rollback
+from requorum.run.journal import Journal
+from requorum.state import state_folder
+from requorum.verdict.values import Loss
+from requorum.verdict.words import loss_text
+
+
+def of(journal: Journal) -> RunRow:
+    """What a journal says so far."""
+    plan = journal.plan
+    loss = (
+        plan.source.loss
+        if plan.source
+        else Loss(at_most=plan.loss_at_most, exact=False, why=(), unproven=plan.unproven)
+    )
+    return RunRow(
+        run=plan.run,
+        cluster=plan.cluster,
+        verdict=plan.kind,
+        state=state_of(journal),
+        done=len(journal.done),
+        undone=len(journal.undone),
+        steps=sum(len(phase.steps) for phase in plan.phases),
+        last_sign=journal.last_sign,
+        left=tuple(member.host for member in rollback.open_members(journal)) if is_partly_back(journal) else (),
+        by=tuple(name for name in sorted(journal.operators, key=journal.operators.__getitem__) if name),
+        began=min(journal.reached.values(), default=plan.made),
+        plan_sha256=files.sha256_of(journal.folder / "plan.json"),
+        source=plan.source.id if plan.source else "",
+        loss=loss_text(loss),
+        predicted_lost_max=plan.loss_at_most if plan.loss_at_most >= 0 else None,
+        unproven=plan.unproven,
+        seconds=_seconds(journal),
+        set_aside_writes=journal.discarded if journal.undone else 0,
+    )
+
+
+def _seconds(journal: Journal) -> float | None:
+    ended = journal.reached.get(journals.FINISHED) or journal.reached.get(journals.ROLLED_BACK, "")
+    try:
+        first, last = map(datetime.datetime.fromisoformat, (min(journal.reached.values()), ended))
+        return (last - first).total_seconds()
+    except (ValueError, TypeError):
+        return None
+
+
+def is_partly_back(journal: Journal) -> bool:
+    """Whether a rollback has come to its end on some hosts, and not on others."""
+    still_open = rollback.open_members(journal)
+    return journal.state == journals.ROLLING_BACK and 0 < len(still_open) < len(journal.plan.members)
+
+
+def state_of(journal: Journal) -> str:
+    """What has become of a run."""
+    return journal.state or ("stopped or running" if journal.begun else "not begun")
+
+
+def close(journal: Journal) -> None:
+    """Move a run that was cleaned up among the records, with its plan and journal. One that is taken up again, for a host that
+    came back, gets a second record."""
+    now = datetime.datetime.now(datetime.UTC).isoformat(timespec="milliseconds")
+    row = replace(of(journal), cleaned_up=now, cleaned_by=journals.operator_here())
+    if journal.path.exists():
+        os.truncate(journal.path, journal.path.stat().st_size)  # gives back the room that was reserved behind it
+    files.write_durably(journal.folder / "record.json", msgspec.json.encode(row))
+    folder = state_folder() / "records"
+    files.make_dir(folder)
+    places = (folder / (f"{row.run}.{number}" if number else row.run) for number in itertools.count())
+    files.rename_durably(journal.folder, next(place for place in places if not place.exists()))
+
+
+def closed() -> tuple[list[RunRow], list[str]]:
+    """The records of all runs that were cleaned up, and why those that cannot be read cannot."""
+    rows, faults = [], []
+    for folder in sorted(state_folder().glob("records/*")):
+        try:
+            rows.append(msgspec.json.decode(files.read_file(folder / "record.json"), type=RunRow))
+        except (OSError, ValueError, msgspec.DecodeError) as err:
+            faults.append(f"{folder / 'record.json'} cannot be read: {err}")
+    return rows, faults
