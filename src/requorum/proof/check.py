@@ -1,34 +1,52 @@
 """Could this cluster be recovered right now, and is it well? What a survey of a live cluster says, judged. Pure."""
 
+from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Literal
 
 from requorum.etcd import versions
+from requorum.inventory.inventory import Accepted
 from requorum.proof import advice
 from requorum.proof.prove import Proof, Row
 from requorum.survey.evidence import Binaries, LiveEvidence, MemberConfig, MemberEvidence, Place, Survey, Unknown
 from requorum.verdict.values import Finding, Level, Verdict
 
+State = Literal["ok", "warning", "critical"]
 QUOTA_WARNING = 0.8
 COPIES = 3
 """A recovery needs room for so many copies of the db: the bench's, the snapshot, the restored one."""
+NEW = (
+    "initial-cluster-state is new: a member whose data dir is ever wiped, or not mounted, may found an empty cluster instead "
+    "of refusing to start; requorum harden sets it to existing"
+)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Check:
-    """What was found. ``state``: ok, warning or critical."""
+    """What was found. ``state``: ok, warning or critical. ``accepted`` are the warnings that the inventory silences;
+    ``ready_at`` is when ``check --ready`` was last done on this machine (UTC, empty: never), ``ready_state`` how it came out."""
 
     schema: Literal["requorum/Check/v1"] = "requorum/Check/v1"
     cluster: str
-    state: Literal["ok", "warning", "critical"]
+    state: State
     summary: str
     rows: tuple[Row, ...]
     revision: int
     hash: str
     findings: tuple[Finding, ...]
+    accepted: tuple[Accepted, ...] = ()
+    ready_at: str = ""
+    ready_state: str = ""
 
 
-def judge(survey: Survey, verdict: Verdict, proof: Proof | None, fault: str, level: Level = "danger") -> Check:
+def judge(
+    survey: Survey,
+    verdict: Verdict,
+    proof: Proof | None,
+    fault: str,
+    level: Level = "danger",
+    accepted: Sequence[Accepted] = (),
+) -> Check:
     """``proof`` is the comparison of the members that serve, ``fault`` why there is none, and ``level`` how bad that is."""
     findings = [finding for finding in verdict.findings if "they may change while they are read" not in finding.text]
     wrong: list[tuple[Level, str]] = [(level, fault), ("danger", proof.refuses_writes if proof else "")]
@@ -38,11 +56,17 @@ def judge(survey: Survey, verdict: Verdict, proof: Proof | None, fault: str, lev
         findings.append(Finding(level="warning", subject="cluster", text=warning))
     for member in survey.members:
         findings += _member(member, survey)
-    state: Literal["ok", "warning", "critical"] = "ok"
-    if any(finding.level == "warning" for finding in findings):
-        state = "warning"
-    if any(finding.level == "danger" for finding in findings):
-        state = "critical"
+    if new := founding(survey):
+        findings.append(
+            Finding(
+                level="warning",
+                subject=", ".join(member.name for member in new),
+                text=NEW,
+                name="initial-cluster-state",
+            )
+        )
+    findings, silenced = without_accepted(findings, accepted)
+    state = state_of(findings)
     worst = next(
         (finding for finding in findings if finding.level == ("danger" if state == "critical" else "warning")), None
     )
@@ -55,7 +79,31 @@ def judge(survey: Survey, verdict: Verdict, proof: Proof | None, fault: str, lev
         revision=proof.revision if proof else 0,
         hash=proof.hash if proof else "",
         findings=tuple(findings),
+        accepted=silenced,
     )
+
+
+def founding(survey: Survey) -> list[MemberEvidence]:
+    """The members that would found a cluster on an empty data dir."""
+    return [
+        member for member in survey.members if isinstance(member.config, MemberConfig) and member.config.state == "new"
+    ]
+
+
+def without_accepted(
+    findings: Sequence[Finding], accepted: Sequence[Accepted]
+) -> tuple[list[Finding], tuple[Accepted, ...]]:
+    """The findings that are left, and the entries that silenced the others. A danger is never silenced."""
+    names = {one.name for one in accepted if one.name}
+    silenced = [finding for finding in findings if finding.level == "warning" and finding.name in names]
+    used = tuple(one for one in accepted if any(finding.name == one.name for finding in silenced))
+    return [finding for finding in findings if finding not in silenced], used
+
+
+def state_of(findings: Sequence[Finding]) -> State:
+    """The worst that was found."""
+    levels = {finding.level for finding in findings}
+    return "critical" if "danger" in levels else "warning" if "warning" in levels else "ok"
 
 
 def _well(survey: Survey, proof: Proof | None) -> str:
@@ -67,34 +115,37 @@ def _well(survey: Survey, proof: Proof | None) -> str:
 def _member(member: MemberEvidence, survey: Survey) -> list[Finding]:
     out = []
 
-    def say(text: str) -> None:
-        out.append(Finding(level="warning", subject=member.name, text=text))
+    def say(name: str, text: str) -> None:
+        out.append(Finding(level="warning", subject=member.name, text=text, name=name))
 
     config, place = member.config, member.place
     if isinstance(config, MemberConfig):
-        if config.state == "new":
-            say(
-                "initial-cluster-state is new: if its data dir is ever wiped, it founds a cluster of its own; set it to existing"
-            )
         db = getattr(member.db, "file_size", 0)
         if db > QUOTA_WARNING * config.quota:
-            say(f"its db is {db >> 20} MiB of a quota of {config.quota >> 20} MiB: compact, defragment")
+            say("quota", f"its db is {db >> 20} MiB of a quota of {config.quota >> 20} MiB: compact, defragment")
         if isinstance(place, Place) and place.free < COPIES * db:
-            say(f"{place.free >> 20} MiB free beside the data: a recovery needs {COPIES * db >> 20} MiB")
+            say("room", f"{place.free >> 20} MiB free beside the data: a recovery needs {COPIES * db >> 20} MiB")
     if isinstance(place, Unknown) and member.reachable:
-        say(f"it could not be recovered as it lies: {place.unknown}")
+        say("layout", f"it could not be recovered as it lies: {place.unknown}")
     if isinstance(member.tools, Unknown) and member.reachable:
-        say(f"etcd's programs would have to be brought along: {member.tools.unknown}")
+        say("programs", f"etcd's programs would have to be brought along: {member.tools.unknown}")
     if isinstance(member.live, LiveEvidence):
         version = member.live.version
         if version != survey.etcd_version and (faults := versions.known_faults(version)):  # that one is told of all
-            say(f"etcd {version}: {'; '.join(faults)}: upgrade to {versions.mended_in(version)} or newer")
+            say(
+                "known-faults",
+                f"etcd {version}: {'; '.join(faults)}: upgrade to {versions.mended_in(version)} or newer",
+            )
         if member.live.next_at and isinstance(config, MemberConfig):
             say(
-                f"it answers at {config.endpoint}, and its configuration says {member.live.next_at}: changed since its start?"
+                "endpoint-changed",
+                f"it answers at {config.endpoint}, and its configuration says {member.live.next_at}: changed since its start?",
             )
         if member.live.learner:
-            say("it is a learner still: promote it (etcdctl member promote)")
+            say("learner", "it is a learner still: promote it (etcdctl member promote)")
     if isinstance(member.tools, Binaries) and not member.tools.can_bump:
-        say(f"a restore does not raise the revision with etcd {member.tools.version} (from 3.5.10 on it does)")
+        say(
+            "no-revision-bump",
+            f"a restore does not raise the revision with etcd {member.tools.version} (from 3.5.10 on it does)",
+        )
     return out

@@ -48,5 +48,9 @@ def room_for(context: Context, member: PlanMember) -> int:
     owner = context.connections[plan.source.host] if plan.source.host else Here()
     gone = plan.source.host in context.journal.left_out
     db = member.place.used if gone else owner.call(files.size_of, plan.source.db)
-    restored = db + LOG_BYTES + START_BYTES
-    return max(restored + db, BENCH * db + LOG_BYTES) if member.name == plan.source_on else restored
+    return room_to_build(db) if member.name == plan.source_on else db + LOG_BYTES + START_BYTES
+
+
+def room_to_build(db: int) -> int:
+    """The bytes that a rebuild from a db of so many writes where the source is built."""
+    return max(2 * db + START_BYTES, BENCH * db) + LOG_BYTES

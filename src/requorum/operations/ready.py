@@ -1,0 +1,169 @@
+"""Could this cluster be recovered from this machine, if it died now? It needs no answer from etcd, and changes no host."""
+
+import datetime
+import hashlib
+import os
+import shlex
+from collections.abc import Iterator, Sequence
+from dataclasses import replace
+from functools import partial
+from pathlib import Path
+
+import anyio
+import msgspec
+
+from requorum.deployments import kubelet, reach
+from requorum.errors import RequorumError
+from requorum.hosts import files, memberfiles, openssh
+from requorum.hosts.connection import Connection
+from requorum.hosts.everywhere import at_once
+from requorum.inventory.inventory import Inventory
+from requorum.operations import plan as plans
+from requorum.operations.hosts import World
+from requorum.procedures import make, outage
+from requorum.procedures.values import PlanMember
+from requorum.proof import check, readiness
+from requorum.proof.readiness import Tried
+from requorum.reports.ready import Ready, ReadyHost
+from requorum.run import fallback, trial
+from requorum.run.journal import operator_here
+from requorum.state import state_folder
+from requorum.survey import gather
+from requorum.survey.evidence import DbEvidence, HostEvidence, MemberEvidence, Survey, Unknown
+from requorum.verdict.decide import decide
+from requorum.verdict.values import Finding
+
+
+def check_ready(world: World, *, powered_off: Sequence[str] = ()) -> Ready:
+    """Try all that a recovery needs, on every host at once, and write the result down. A host that fails is a finding."""
+    look = partial(gather.survey_hosts, in_full=False, powered_off=powered_off)
+    survey = anyio.run(look, world.inventory, world.connections, world.programs)
+    verdict, run = decide(survey), f"by-hand-{plans.new_run()}"
+    tools = world.programs.folder if world.programs else ""
+    members = {
+        member.host: make.planned_member(member, "restore", "", survey, tools, run)
+        for member in survey.members
+        if not readiness.not_understood(member)
+    }
+    tried = at_once(lambda host: list(_tried(world, survey, host, members.get(host.name))), survey.hosts)
+    findings = [
+        Finding(level=level, subject=host.name, text=fault, name=name)
+        for host, results in zip(survey.hosts, tried, strict=True)
+        for name, level, fault in results
+        if fault
+    ]
+    findings += readiness.holes(survey, verdict, plans.with_members(world, survey, powered_off))
+    findings, accepted = check.without_accepted(findings, world.inventory.accepted)
+    whole = bool(members) and len(members) == len(survey.members) and not verdict.unsurveyed
+    report = Ready(
+        cluster=verdict.cluster,
+        at=survey.at,
+        by=operator_here(),
+        state=check.state_of(findings),
+        hosts=tuple(
+            ReadyHost(name=host.name, passed=_passed(results), facts=_facts(survey, host, members.get(host.name)))
+            for host, results in zip(survey.hosts, tried, strict=True)
+        ),
+        findings=tuple(findings),
+        accepted=accepted,
+        seconds=outage.seconds(list(members.values())) if members else 0,
+        losses=readiness.losses(survey, verdict) if members else {},
+        runbook=fallback.runbook(list(members.values()), survey.hosts, run) if whole else (),
+    )
+    return _written_down(report, _path(world.inventory))
+
+
+def last(inventory: Inventory) -> Ready | None:
+    """What was last written down for these hosts; None where nothing was, or it cannot be read."""
+    try:
+        return msgspec.json.decode(files.read_file(_path(inventory)), type=Ready)
+    except (OSError, ValueError, msgspec.DecodeError):
+        return None
+
+
+def _path(inventory: Inventory) -> Path:
+    """By name and hosts: a cluster's id changes with every rebuild, and many are called alike."""
+    hosts = sorted(f"{host.name} {host.address.host}" for host in inventory.hosts)
+    return state_folder() / "ready" / f"{inventory.cluster}-{hashlib.sha256(repr(hosts).encode()).hexdigest()[:8]}.json"
+
+
+def _written_down(report: Ready, path: Path) -> Ready:
+    try:
+        files.make_dir(path.parent)
+        files.write_durably(path, msgspec.json.encode(report))
+    except OSError as err:
+        text = (
+            f"{path.parent}: {err.strerror}: a run could not keep its journal; REQUORUM_STATE_DIR names another folder"
+        )
+        found = Finding(level="danger", subject="this machine", text=text)
+        return replace(report, state="critical", findings=(*report.findings, found))
+    return report
+
+
+def _passed(results: Sequence[Tried]) -> tuple[str, ...]:
+    failed = {name for name, _, fault in results if fault}
+    return tuple(dict.fromkeys(name for name, _, _ in results if name not in failed))
+
+
+def _tried(world: World, survey: Survey, host: HostEvidence, member: PlanMember | None) -> Iterator[Tried]:
+    if host.unreachable:
+        address = next(one.address for one in world.inventory.hosts if one.name == host.name)
+        why = host.unreachable.removeprefix(f"{host.name}: ")
+        yield "ssh", "danger", f"not reached: {why}; {openssh.hint_of(address, why)}"
+        return
+    if not host.address.local:
+        yield from ((name, "danger", "") for name in ("ssh", "host key", "root"))
+    elif os.geteuid() and (host.services or (member and member.deployment.supervised)):
+        yield "root", "danger", "only root can stop its units: type it again with sudo"
+    yield from readiness.of_host(survey, host, brought=world.programs is not None)
+    try:
+        yield from _asked(world.connections[host.name], survey, host, member)
+    except (RequorumError, OSError) as err:
+        yield "host", "danger", f"it could not be checked to the end: {err}"
+
+
+def _asked(connection: Connection, survey: Survey, host: HostEvidence, member: PlanMember | None) -> Iterator[Tried]:
+    """What no survey asks. Any member may be where the source is built, so each needs the room for that."""
+    db = max((one.db.file_size for one in survey.members if isinstance(one.db, DbEvidence)), default=0)
+    written, images = {}, [image for pod in host.pods for image in pod.images]
+    if member is not None:
+        place = member.place
+        need = written[place.data_dir] = max(trial.room_to_build(db), place.used + trial.START_BYTES)
+        short = f"{place.free >> 20} MiB are free beside {place.data_dir}, and a recovery needs up to {need >> 20} MiB"
+        yield "room", "danger", short if place.free < need else ""
+        path = connection.call(memberfiles.locked, [Path(name) for name in member.deployment.files])
+        yield "settings", "danger", path and f"{path} may not be changed: chattr -i -a {shlex.quote(path)}"
+        yield "settings", "danger", reach.fault(connection, member.config)
+        images += filter(None, [member.pod_image])
+    if images:
+        down = kubelet.runtime_fault(connection)
+        yield "images", "danger", down and f"its images cannot be looked for: {down}"
+        yield from (("images", "danger", kubelet.lacks_image(connection, image)) for image in images)
+        yield "image-gc", "warning", kubelet.disk_pressure(connection, written)
+
+
+def _facts(survey: Survey, host: HostEvidence, member: PlanMember | None) -> dict[str, str]:
+    facts = {
+        "roles": ", ".join(host.roles),
+        "log in": "this machine" if host.address.local else openssh.login(host.address),
+        "stopped with etcd": ", ".join([*(pod.program for pod in host.pods), *(one.unit for one in host.services)]),
+    }
+    if member is not None:
+        config, seen = member.config, next(one for one in survey.members if one.host == host.name)
+        facts |= {
+            "member": config.name,
+            "etcd": f"{member.tools.version} ({member.deployment.kind})",
+            "programs": member.deployment.image or ("" if isinstance(seen.tools, Unknown) else seen.tools.folder),
+            "configuration": ", ".join(member.deployment.files),
+            "data dir": member.place.data_dir,
+            "WAL dir": member.place.wal_dir,
+            "peer URLs": ", ".join(config.peer_urls),
+            "client URL": config.endpoint,
+            "certificates valid until": _first_expiry(seen),
+        }
+    return {name: text for name, text in facts.items() if text}
+
+
+def _first_expiry(member: MemberEvidence) -> str:
+    ends = [certificate.not_after for certificate in member.certificates if not certificate.fault]
+    return f"{datetime.datetime.fromtimestamp(min(ends), datetime.UTC):%Y-%m-%d}" if ends else ""

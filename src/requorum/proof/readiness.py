@@ -1,0 +1,125 @@
+"""What a survey says of a recovery that is not needed yet: what it would lack, and what each disaster would cost. Pure."""
+
+from collections.abc import Iterator, Sequence
+
+from requorum.survey.evidence import DbEvidence, HostEvidence, MemberConfig, MemberEvidence, Place, Survey, Unknown
+from requorum.verdict import around, hazards, values, versions
+from requorum.verdict.findings import certificate_faults
+from requorum.verdict.values import Finding, Level, Verdict
+
+Tried = tuple[str, Level, str]
+"""What was tried, how bad a fault of it is, and that fault: empty where there is none."""
+
+
+def not_understood(member: MemberEvidence) -> str:
+    """Why a member could not be fenced and started; empty where it is known well enough."""
+    unknown = [part for part in (member.config, member.deployment, member.place) if isinstance(part, Unknown)]
+    return unknown[0].unknown or "it could not be read" if unknown else ""
+
+
+def of_host(survey: Survey, host: HostEvidence, *, brought: bool) -> Iterator[Tried]:
+    """Of a host that answers. ``brought``: etcd's programs are at hand on the operator's machine."""
+    anywhere = any(one.python and not one.unreachable and "etcd" in one.roles for one in survey.hosts)
+    bare = (
+        "" if host.python else f"{host.why_bare or 'it has no python3'}: no source can be built there; install python3"
+    )
+    yield "python", "warning" if anywhere else "danger", bare
+    yield "settings", "danger", host.fault
+    for member in (one for one in survey.members if one.host == host.name):
+        yield "settings", "danger", not_understood(member) or _joined(hazards.refusal(survey, [member]))
+        if isinstance(member.place, Place):
+            yield "data", "danger", _joined((member.place.obstacle, member.place.remedy))
+        for part in (member.db, member.log):
+            if isinstance(part, Unknown) and not not_understood(member):
+                yield "data", "warning", f"its data cannot be read: {part.unknown}"
+        yield from _programs(survey, member, brought=brought)
+        if member.certificates:
+            yield "certificates", "info", ""
+        for level, text in certificate_faults(member):
+            yield "certificates", "danger" if level == "danger" else "warning", text
+
+
+def _programs(survey: Survey, member: MemberEvidence, *, brought: bool) -> Iterator[Tried]:
+    if isinstance(member.deployment, Unknown):
+        return
+    fault = ""
+    if member.deployment.image:
+        inside = isinstance(member.tools, Unknown) or member.tools.in_container
+        if inside and member.deployment.sealed_by and not brought:
+            fault = "etcd's programs cannot be taken out of their image with this runtime"
+    elif isinstance(member.tools, Unknown) and not brought:
+        fault = member.tools.unknown
+    elsewhere = not member.deployment.image and any(not isinstance(one.tools, Unknown) for one in survey.members)
+    yield "programs", "warning" if elsewhere else "danger", fault and f"{fault}; keep them at hand for --etcd-dir DIR"
+
+
+def _joined(parts: Sequence[str]) -> str:
+    return "; ".join(filter(None, parts))
+
+
+def holes(survey: Survey, verdict: Verdict, powered_off: Sequence[str]) -> Iterator[Finding]:
+    """What the inventory does not name, and what would have a rebuild of the whole cluster refused."""
+    dbs = [member.db for member in survey.members if isinstance(member.db, DbEvidence)]
+    reached = all(member.reachable for member in survey.members)
+    missing = ", ".join(name for name in verdict.unsurveyed if name not in powered_off) if reached else ""
+    kubernetes = any(host.services or host.pods for host in survey.hosts) or any(
+        not isinstance(member.deployment, Unknown) and member.deployment.supervised for member in survey.members
+    )
+    no_writers = kubernetes and not any("control-plane" in host.roles for host in survey.hosts)
+    tried: list[Tried] = [
+        ("members", "danger", missing and f"the inventory has no host for {missing}, which votes: add it"),
+        ("programs", "danger", _joined(versions.refusal(survey, survey.members, as_is=False)) if dbs else ""),
+        ("users", "danger", "users and roles are in force: recover refuses that" * any(db.auth_enabled for db in dbs)),
+        (
+            "no-control-plane",
+            "warning",
+            "the inventory names no control-plane host: API servers elsewhere are not stopped" * no_writers,
+        ),
+    ]
+    stuck = verdict.kind in (values.NOTHING, values.UNDECIDED)
+    tried += [
+        ("members", "danger", "" if survey.members else "no member was checked"),
+        ("data", "danger", around.refusal(survey) or (verdict.summary if stuck and reached else "")),
+        ("powered-off", "warning", f"not checked: {', '.join(powered_off)}" if powered_off else ""),
+    ]
+    for snapshot in survey.snapshots:
+        if not snapshot.found and not (isinstance(snapshot.db, DbEvidence) and snapshot.db.sound):
+            why = snapshot.db.unknown if isinstance(snapshot.db, Unknown) else "it is damaged"
+            tried.append(("backup", "warning", f"{snapshot.path} cannot be recovered from: {why}"))
+    yield from (Finding(level=level, subject="cluster", text=text, name=name) for name, level, text in tried if text)
+
+
+def losses(survey: Survey, verdict: Verdict) -> dict[str, str]:
+    """What would be lost, by the disaster."""
+    if verdict.kind not in (values.HEALTHY, values.REPLACE_MEMBERS):
+        return {"as it stands": f"{verdict.summary} (by a quick look: requorum survey --verify)"}
+    unsafe = [one.name for one in survey.members if isinstance(one.config, MemberConfig) and one.config.unsafe_no_fsync]
+    cut = "no acknowledged write, if the disks keep what they have fsynced"
+    return {
+        "in a power cut": f"cannot be known: unsafe-no-fsync is set on {', '.join(unsafe)}" if unsafe else cut,
+        "with every disk gone": _since_backup(survey),
+    }
+
+
+def _since_backup(survey: Survey) -> str:
+    """Only what lies elsewhere counts, and only what names a member of this cluster."""
+    dbs = [member.db for member in survey.members if isinstance(member.db, DbEvidence)]
+    ids, hosts = {peer.id for db in dbs for peer in db.peers}, {member.host for member in survey.members}
+    if any(host.address.local and host.name in hosts for host in survey.hosts):
+        hosts.add("")  # this machine is one of them
+    backups = [
+        one.db
+        for one in survey.snapshots
+        if isinstance(one.db, DbEvidence) and one.db.sound and not one.found and one.host not in hosts
+        if ids & {peer.id for peer in one.db.peers}
+    ]
+    if not backups:
+        return "everything, unless you have a backup: the inventory names none of this cluster that lies elsewhere"
+    newest = max(backups, key=lambda db: db.revision)
+    behind = max(db.revision for db in dbs) - newest.revision
+    if behind < 0:
+        return f"cannot be known: {newest.path} is ahead of the disks; is it of a cluster before this one?"
+    return (
+        f"all since {newest.path} was taken, about {behind} revisions, if it is whole and of this cluster (survey --verify "
+        f"tells; it was last changed {newest.modified})"
+    )
