@@ -12,7 +12,7 @@ from typing import Any
 
 import click
 
-from lab import containerd, crictl, etcds, kubernetes, load, network, roles, rootfs, walreaders
+from lab import containerd, crictl, etcds, kubernetes, load, network, promtool, roles, rootfs, walreaders
 from lab.lab import Lab
 from lab.options import Options
 from lab.programs import LabError
@@ -100,6 +100,8 @@ def prepare(everything: bool) -> None:
         for wanted in (Options(), Options(kubeadm=True), *(Options(engine=engine) for engine in rootfs.ENGINES)):
             Lab.prepare(wanted.checked())
         crictl.built()
+        promtool.fetched()
+        rootfs.install_programs({"groff": "groff-base", "umoci": "umoci", "fish": "fish", "zsh": "zsh"})
     if everything:
         kubernetes.built(kubernetes.NEWEST)
         containerd.built()

@@ -5,7 +5,9 @@ import pty
 import select
 import subprocess
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
+
+from tests.limits import patient
 
 from .process import Requorum, argv
 
@@ -14,22 +16,13 @@ Ask = Callable[..., tuple[int, str]]
 
 def ask_on(requorum: Requorum, children: "list[subprocess.Popen[bytes]]") -> Ask:
     """``on_terminal(answer, *words, times=1)``: run a command on a terminal, answer so many of its questions; its exit code
-    and the screen."""
+    and the screen. Whether things may be stopped is answered with yes."""
 
     def run(answer: bytes, *words: object, seconds: float = 30, times: int = 1) -> tuple[int, str]:
-        master, slave = pty.openpty()
-        child = subprocess.Popen(
-            argv(*words),
-            stdin=slave,
-            stdout=slave,
-            stderr=slave,
-            env={**requorum.env, "TERM": "dumb", "COLUMNS": "200"},
-            start_new_session=True,
-            preexec_fn=_own_terminal,
-        )
-        os.close(slave)
+        child, master = _started(requorum, words)
         children.append(child)
         screen, deadline, answered = b"", time.monotonic() + seconds, 0
+        agreed = False
         try:
             while time.monotonic() < deadline:
                 if select.select([master], [], [], 0.1)[0]:
@@ -38,6 +31,8 @@ def ask_on(requorum: Requorum, children: "list[subprocess.Popen[bytes]]") -> Ask
                     except OSError:
                         break
                     screen += read
+                if not agreed and b"Stop it now?" in screen:
+                    agreed = bool(os.write(master, b"y\n"))
                 if answered < times and screen.replace(b"\r\n", b" ").count(b"to go on") > answered:
                     time.sleep(0.3)  # as a person does: what is typed before the prompt reads may be thrown away
                     os.write(master, answer)
@@ -59,6 +54,43 @@ def ask_on(requorum: Requorum, children: "list[subprocess.Popen[bytes]]") -> Ask
         return child.returncode, shown
 
     return run
+
+
+def dialogue(requorum: Requorum, words: Sequence[object], *script: tuple[str, str]) -> tuple[int, str]:
+    """Run a command on a terminal, and answer each question of a script in its turn; its exit code and the screen."""
+    child, master = _started(requorum, words)
+    screen, seen, left = "", 0, list(script)
+    try:
+        while True:
+            assert select.select([master], [], [], patient(90))[0], f"it waits:\n{screen}"
+            try:
+                screen += os.read(master, 65536).decode(errors="replace")
+            except OSError:
+                break
+            if left and left[0][0] in screen[seen:]:
+                seen = len(screen)
+                os.write(master, f"{left.pop(0)[1]}\n".encode())
+        assert not left, screen
+        return child.wait(30), screen
+    finally:
+        child.kill()
+        child.wait(10)
+        os.close(master)
+
+
+def _started(requorum: Requorum, words: Sequence[object]) -> "tuple[subprocess.Popen[bytes], int]":
+    master, slave = pty.openpty()
+    child = subprocess.Popen(
+        argv(*words),
+        stdin=slave,
+        stdout=slave,
+        stderr=slave,
+        env={**requorum.env, "TERM": "dumb", "COLUMNS": "200"},
+        start_new_session=True,
+        preexec_fn=_own_terminal,
+    )
+    os.close(slave)
+    return child, master
 
 
 def _own_terminal() -> None:

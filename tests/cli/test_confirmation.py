@@ -7,15 +7,15 @@ import pytest
 from . import clusters
 from .clusters import Cluster
 from .process import Requorum
-from .terminal import Ask
+from .terminal import Ask, dialogue
 
 
 def test_the_right_name(one: Cluster, on_terminal: Ask) -> None:
-    """The survey, the verdict and the steps are shown; the cluster's name lets the recovery go on, also at the second try."""
+    """The verdict and what is stopped are shown; the cluster's name lets the recovery go on, also at the second try."""
     clusters.spoil_log(one.first)
     code, shown = on_terminal(b"mistyped\n" + one.confirm.encode() + b"\n", "recover", "-i", one.inventory)
     assert code == 0
-    assert shown.index("verdict:") < shown.index("set the old data aside") < shown.index("Everything is checked")
+    assert shown.index("verdict:") < shown.index("Stop it now?") < shown.index("Everything is checked")
     assert one.revision() > 100
 
 
@@ -58,3 +58,21 @@ def test_cleanup_wants_the_name_too(requorum: Requorum, one: Cluster, on_termina
     requorum("cleanup", run, *one.yes, code=0)
     assert not old.exists()
     assert one.revision() > 100
+
+
+def test_it_asks_before_it_stops_anything(requorum: Requorum, one: Cluster) -> None:
+    """What, where and for how long. A typo is asked about again; Enter alone is no, and no run has begun."""
+    before = one.configs()
+    code, shown = dialogue(requorum, ["recover", "-i", one.inventory], ("Stop it now?", "yse"), ("Stop it now?", ""))
+    assert code == 4
+    assert re.search(r"on m1: etcd\s+That takes about \d+ s", shown)
+    assert one.configs() == before
+    assert not (requorum.state / "runs").exists()
+
+
+def test_the_headline_is_about_the_source_that_was_named(requorum: Requorum, one: Cluster) -> None:
+    """The disks would lose nothing; an old snapshot does, and that is what stands above the question."""
+    words = ["recover", "-i", one.inventory, "--snapshot", one.saved, "--source", f"snapshot {one.saved}"]
+    headline = dialogue(requorum, words, ("Stop it now?", "n"))[1].partition("member  ")[0]
+    assert re.search(r"loss: (at most )?\d+ writes lost", headline)
+    assert "no restore" not in headline

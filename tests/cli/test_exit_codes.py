@@ -104,7 +104,10 @@ def test_stopped_midway_is_7_and_resume_goes_on(requorum: Requorum, one: Cluster
         run = requorum.run_name()
         assert f"pid {backup.pid}" in ended.err
         assert f"requorum resume {run}" in ended.hint
-        assert "What is left, by hand:" in ended.err
+        runbook = Path(ended.err.partition("What is left, by hand: ")[2].split()[0]).read_text()
+        assert "unlock" in runbook
+        assert "unlock" not in ended.err
+        assert requorum("resume", requorum.run_name(), "--runbook", code=0).out == runbook
         assert "no member's data was changed" in ended.err
         assert backup.poll() is None
         assert "solo" in requorum("runs", code=0).out

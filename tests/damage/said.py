@@ -13,6 +13,8 @@ from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any, Literal
 
+from requorum import operations
+
 COMMAND_SECONDS = 240.0
 HANGS = -1
 """What stands for the exit code of a command that did not end in time."""
@@ -45,7 +47,15 @@ def load_modules() -> None:
     """Import every command once: each is then run in a fork, without a second of imports."""
     for module in _MODULES:
         importlib.import_module(f"requorum.cli.{module}")
-    for module in ("requorum.cli.main", "asyncio", "anyio._backends._asyncio"):
+    for module in operations.MODULES:
+        getattr(operations, module)
+    for module in (
+        "requorum.cli.main",
+        "requorum.cli.progress",
+        "requorum.cli.render_run",
+        "asyncio",
+        "anyio._backends._asyncio",
+    ):
         importlib.import_module(module)
 
 

@@ -21,6 +21,7 @@ from typing import Any
 
 from requorum.cli import commands, main
 from requorum.hosts import files
+from requorum.operations import MODULES
 
 COUNTED = ((os, ("fsync", "replace", "rename", "link", "truncate")), (files, ("rename",)))
 SIGNALS = {"kill": signal.SIGKILL, "stop": signal.SIGSTOP}
@@ -98,3 +99,5 @@ if __name__ == "__main__":
 else:
     for module in {module for group in commands.COMMANDS.values() for module, _ in group.values()}:
         import_module(f"requorum.cli.{module}")
+    for module in ("cli.progress", "cli.render_run", "cli.following", *(f"operations.{name}" for name in MODULES)):
+        import_module(f"requorum.{module}")

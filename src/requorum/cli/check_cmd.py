@@ -1,57 +1,100 @@
 """``requorum check``: is this cluster well, and could it be recovered right now?"""
 
+from __future__ import annotations
+
+import sys
+from dataclasses import replace
+from pathlib import Path
+from typing import TYPE_CHECKING
+
 import click
 
 from requorum import errors
-from requorum.cli import options, render, screen
-from requorum.errors import RequorumError
-from requorum.operations import check as operation
-from requorum.operations import hosts
-from requorum.operations.hosts import Where
-from requorum.proof.check import Check
-from requorum.proof.prove import Proof
+from requorum.cli import options
+from requorum.errors import RequorumError, UsageError
 
+if TYPE_CHECKING:
+    from requorum.operations.hosts import Where
+
+CODES = {"ok": errors.DONE, "warning": errors.DONE_WITH_WARNINGS, "critical": RequorumError.exit_code}
 NAGIOS = {"ok": 0, "warning": 1, "critical": 2}
 UNKNOWN = 3
+PAGES = ("md", "html")
 
 
 @click.command()
 @options.where
 @options.powered_off
 @options.seen_revision
+@click.option("--ready", "readiness", is_flag=True, help="Try all that a recovery from here needs; etcd may be down.")
 @click.option("--nagios", is_flag=True, help="Print one line, and exit with 0, 1, 2 or 3 as monitoring plugins do.")
-@options.output
-def check(where: Where, powered_off: tuple[str, ...], seen_revision: int, nagios: bool, output: str) -> int:
+@click.option("--textfile", type=click.Path(path_type=Path, dir_okay=False), help="Also write metrics for Prometheus.")
+@options.output(*PAGES)
+def check(
+    where: Where,
+    powered_off: tuple[str, ...],
+    seen_revision: int,
+    readiness: bool,
+    nagios: bool,
+    textfile: Path | None,
+    output: str,
+) -> int:
     """Check members, hashes, certificates, clocks, alarms, quota, versions, and room for a recovery. Changes nothing.
+
+    --ready checks the way to a recovery instead: ssh, sudo, Python, room, programs, images. With -o md or -o html it makes a page
+    to print, for the day when everything is down.
 
     Exits with 0 if all is well, 3 if there are warnings, 1 if something is wrong.
     """
+    from requorum.cli import following, metrics, render, render_check, screen
+    from requorum.operations import check as operation
+    from requorum.operations import hosts
+
+    if readiness or output in PAGES:
+        if nagios or textfile or seen_revision:
+            raise UsageError(
+                "--ready takes no --nagios, --textfile or --seen-revision", hint="a plain check reports its last result"
+            )
+        return _ready(where, powered_off, output)
+    cluster = where.cluster
     try:
         with hosts.opened(where, powered_off) as world:
+            cluster = world.inventory.cluster
             checked = operation.check(world, powered_off=powered_off, seen_revision=seen_revision)
     except RequorumError as err:
+        metrics.write(textfile, cluster, None)
         if not nagios:
             raise
         screen.say(f"ETCD UNKNOWN - {err.message}")
         return UNKNOWN
     report = checked.report
+    following.remember(checked.judged.survey, checked.judged.verdict)
+    metrics.write(textfile, cluster, checked)
     if nagios:
         size = max((row.db_size for row in report.rows), default=0)
         screen.say(f"ETCD {report.state.upper()} - {report.summary} | db_size={size}B revision={report.revision}")
         return NAGIOS[report.state]
-    if output in ("json", "yaml"):
+    if options.for_programs(output):
         render.data(report, output)
     else:
-        _print(report, checked.proof, wide=output == "wide")
-    return {"ok": errors.DONE, "warning": errors.DONE_WITH_WARNINGS, "critical": RequorumError.exit_code}[report.state]
+        render_check.checked(checked, wide=output == "wide")
+    return CODES[report.state]
 
 
-def _print(report: Check, proof: Proof | None, *, wide: bool) -> None:
-    out = screen.console()
-    if proof:
-        render.rows(proof, wide=wide)
-        out.print(f"at revision {report.revision} every member has hash {report.hash}")
-    render.findings(report.findings)
-    colour = {"ok": "green", "warning": "yellow", "critical": "bold red"}[report.state]
-    told = report.summary in {f"{finding.subject}: {finding.text}" for finding in report.findings}
-    out.print(screen.styled((report.state, colour), "" if told else f": {report.summary}"))
+def _ready(where: Where, powered_off: tuple[str, ...], output: str) -> int:
+    from requorum.cli import render, render_check
+    from requorum.operations import hosts, ready
+
+    with hosts.opened(where, powered_off) as world:
+        report = ready.check_ready(world, powered_off=powered_off)
+    if output in PAGES:
+        from requorum.cli import page
+
+        whole = where if where.hosts else replace(where, inventory_path=world.inventory.path, typed=True)
+        text = page.markdown(report, options.again(whole))
+        sys.stdout.write(text if output == "md" else page.html(text))
+    elif options.for_programs(output):
+        render.data(report, output)
+    else:
+        render_check.ready(report)
+    return CODES[report.state]

@@ -2,42 +2,56 @@
 
 import difflib
 import importlib
+import textwrap
 
 import click
 from click.shell_completion import CompletionItem
 
 from requorum import __version__, errors
+from requorum.cli import log
 
 COMMANDS = {
-    "Look (changes nothing)": {
-        "survey": ("survey_cmd", "Show what every disk holds, and what can be recovered."),
-        "check": ("check_cmd", "Check the cluster, and whether it could be recovered now."),
-        "inspect": ("inspect_cmd", "Explain a data dir, a db, a snapshot or a WAL."),
-    },
-    "Recover": {
+    "Look (read-only)": {
+        "survey": ("survey_cmd", "Show what to do, and what would be lost."),
         "plan": ("plan_cmd", "Print every step of a recovery, with its exact commands."),
-        "recover": ("recover_cmd", "Recover the cluster. Asks before it moves any data."),
-        "resume": ("recover_cmd", "Continue an interrupted run."),
-        "rollback": ("rollback_cmd", "Put everything back as it was before a run."),
-        "cleanup": ("runs_cmd", "Delete the old data that a run kept. This cannot be undone."),
-        "runs": ("runs_cmd", "List the runs that were started on this machine."),
-        "evidence": ("evidence_cmd", "Pack what a post-mortem needs into one file. No secrets."),
+        "check": ("check_cmd", "Check the cluster, and whether it could be recovered now."),
+        "runs": ("runs_cmd", "List every run: who did what, when, and how it ended."),
     },
-    "One member, or all at once": {
+    "Act (CHANGES the hosts)": {
+        "on-call": ("on_call_cmd", "Walk through a recovery, one question at a time."),
+        "recover": ("recover_cmd", "Recover the cluster. Asks before it stops or moves anything."),
+        "resume": ("recover_cmd", "Continue an interrupted run."),
         "member replace": ("member_cmd", "Replace a broken member while the others still have quorum."),
         "fence": ("fence_cmd", "Stop etcd on every host, and keep it stopped."),
+        "harden": ("harden_cmd", "Keep a wiped member from founding a cluster of its own."),
+        "cleanup": ("runs_cmd", "Delete the old data that a run kept. This cannot be undone."),
     },
-    "Without hosts": {
-        "rebuild": ("rebuild_cmd", "Build the best snapshot that copied data dirs hold."),
-        "rehearse": ("rehearse_cmd", "Break a real etcd cluster on this machine, and recover it."),
+    "Undo (CHANGES the hosts)": {
+        "rollback": ("rollback_cmd", "Put everything back as it was before a run."),
     },
-    "Prepare": {
+    "Prepare (leaves the hosts alone)": {
         "init": ("init_cmd", "Write an inventory, so that -i is no longer needed."),
+        "rehearse": ("rehearse_cmd", "Break a real etcd cluster on this machine, and recover it."),
+        "completion": ("help_cmd", "Print the completion script for bash, zsh or fish."),
+        "help": ("help_cmd", "Explain verdicts, exit codes, the inventory, or safety."),
+    },
+    "Files (leaves the hosts alone)": {
+        "inspect": ("inspect_cmd", "Explain a data dir, a db, a snapshot or a WAL."),
+        "rebuild": ("rebuild_cmd", "Build the best snapshot that copied data dirs hold."),
+        "evidence": ("evidence_cmd", "Pack what a post-mortem needs into one file. No secrets."),
     },
 }
 """Of each command its module in this folder, and one sentence for ``requorum --help``."""
 
 _BY_NAME = {typed.split()[0]: (module, does) for group in COMMANDS.values() for typed, (module, does) in group.items()}
+_MEANT = {
+    "doctor": "check --ready",
+    "status": "check",
+    "restore": "recover",
+    "replace": "member replace",
+    "undo": "rollback",
+}
+"""What other tools call a thing."""
 
 
 class _Commands(click.Group):
@@ -49,15 +63,22 @@ class _Commands(click.Group):
     def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:
         if cmd_name not in _BY_NAME:
             return None
-        command = getattr(importlib.import_module(f"requorum.cli.{_BY_NAME[cmd_name][0]}"), cmd_name)
-        assert isinstance(command, click.Command)
+        module = importlib.import_module(f"requorum.cli.{_BY_NAME[cmd_name][0]}")
+        commands = (value for value in vars(module).values() if isinstance(value, click.Command))
+        command = next(command for command in commands if command.name == cmd_name)
+        for leaf in command.commands.values() if isinstance(command, click.Group) else [command]:
+            if not any(param.name == "verbose" for param in leaf.params):
+                leaf.params += log.options()
         return command
+
+    def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
+        return super().parse_args(ctx, ["on-call", *args[1:]] if args[:1] == ["--on-call"] else args)
 
     def resolve_command(
         self, ctx: click.Context, args: list[str]
     ) -> tuple[str | None, click.Command | None, list[str]]:
-        near = difflib.get_close_matches(args[0], _BY_NAME, n=1)
-        if near and args[0] not in _BY_NAME:
+        near = [_MEANT[args[0]]] if args[0] in _MEANT else difflib.get_close_matches(args[0], _BY_NAME, n=1)
+        if near and args[0] not in _BY_NAME and not ctx.resilient_parsing:
             ctx.fail(f"No such command '{args[0]}'. Did you mean '{near[0]}'?")
         return super().resolve_command(ctx, args)
 
@@ -76,12 +97,15 @@ class _Commands(click.Group):
 
 
 def _exit_codes() -> str:
-    lines = [f"{code:>4}  {text}" for code, text in errors.exit_codes().items()]
+    lines = [
+        textwrap.fill(f"{code:>4}  {text}", 76, subsequent_indent=" " * 6) for code, text in errors.exit_codes().items()
+    ]
     return "\b\nExit codes:\n" + "\n".join(lines)
 
 
 @click.group(
     cls=_Commands,
+    params=log.options(),
     context_settings={
         "help_option_names": ["-h", "--help"],
         "auto_envvar_prefix": "REQUORUM",
@@ -93,5 +117,5 @@ def _exit_codes() -> str:
 def cli() -> None:
     """Bring a dead etcd cluster back, with nothing lost that its disks still hold.
 
-    Start with `requorum survey`: it only reads. `requorum COMMAND --help` explains a command and its options.
+    Start with `requorum survey`: it only reads. New to this? `requorum on-call` leads the way.
     """

@@ -1,15 +1,18 @@
 """The operator's consent on a terminal: the cluster's name, typed, or --yes with --confirm NAME."""
 
+from __future__ import annotations
+
 import signal
 import sys
 from collections.abc import Callable
-from typing import Any, TypeVar
+from typing import TYPE_CHECKING, Any, TypeVar
 
 import click
 
-from requorum.cli import render_run, screen
-from requorum.cli.progress import Shown
-from requorum.operations.operator import Operator
+from requorum.cli import log
+
+if TYPE_CHECKING:
+    from requorum.operations.operator import Operator
 
 TRIES = 3
 F = TypeVar("F", bound=Callable[..., Any])
@@ -21,9 +24,13 @@ def options(func: F) -> F:
     return click.option("--yes", is_flag=True, help="Do not ask; needs --confirm.")(name(func))
 
 
-def operator(yes: bool, confirm: str, output: str = "json") -> Operator:
+def operator(yes: bool, confirm: str, output: str = "json", *, explain: bool = False) -> Operator:
     """Whoever sits at this terminal; what will be done is shown where the answer is for people, and they are
     asked."""
+    from requorum.cli import render_run
+    from requorum.cli.progress import Logged, Shown
+    from requorum.operations.operator import Operator
+
     wide = output == "wide"
     shown = output in ("table", "wide") and not yes
     return Operator(
@@ -31,13 +38,32 @@ def operator(yes: bool, confirm: str, output: str = "json") -> Operator:
         confirm=confirm,
         attended=sys.stdin.isatty(),
         ask=typed,
-        show=(lambda planned: render_run.planned(planned, wide=wide)) if shown else (lambda _planned: None),
-        watch=Shown,
+        agree=agreed,
+        show=(lambda planned: render_run.planned(planned, wide=wide, explain=explain))
+        if shown
+        else (lambda _planned: None),
+        watch=Logged if log.is_json() else Shown,
     )
+
+
+def agreed(text: str, name: str) -> bool:
+    """Show what will be stopped, and whether the operator says yes; the cluster's name means the same."""
+    from requorum.cli import screen
+
+    screen.console(err=True).print("", *text.split("\n"), sep="\n")
+    for _ in range(TRIES):
+        answer = click.prompt("Stop it now? [y/N]", err=True, default="n", show_default=False).strip()
+        if answer == name or answer.lower() in ("y", "yes"):
+            return True
+        if answer.lower() in ("n", "no"):
+            break
+    return False
 
 
 def typed(text: str, name: str) -> bool:
     """Show what will happen, and whether the operator types the cluster's name; who mistypes it is asked again."""
+    from requorum.cli import screen
+
     screen.console(err=True).print("", *text.split("\n"), sep="\n")
     before = signal.signal(signal.SIGINT, signal.default_int_handler)
     try:

@@ -1,17 +1,21 @@
 """``requorum evidence``: everything that a post-mortem needs of a run, in one file, and nothing secret."""
 
+from __future__ import annotations
+
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 import click
 
 from requorum import errors
-from requorum.cli import options, screen
-from requorum.operations import evidence as operation
-from requorum.operations.hosts import Where
+from requorum.cli import options
+
+if TYPE_CHECKING:
+    from requorum.operations.hosts import Where
 
 
 @click.command()
-@click.argument("run")
+@options.run
 @options.where
 @click.option(
     "--save",
@@ -21,6 +25,9 @@ from requorum.operations.hosts import Where
 )
 def evidence(run: str, where: Where, save: Path | None) -> int:
     """Pack the plan, journal, survey and logs of a run into one file for a post-mortem. It holds no secrets."""
+    from requorum.cli import screen
+    from requorum.operations import evidence as operation
+
     collected = operation.collect(run, where, save or Path(f"requorum-{run}.tar.gz"))
     screen.console().print(f"{collected.path}: {collected.files} files")
     for text in collected.missing:

@@ -1,13 +1,17 @@
 """``requorum fence``: stop the bleeding, think later. Nothing can start etcd, or what writes to it, until it is lifted."""
 
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
 import click
 
 from requorum import errors
-from requorum.cli import consent, options, render, screen
+from requorum.cli import consent, options
 from requorum.errors import RequorumError
-from requorum.operations import fence as operation
-from requorum.operations import hosts
-from requorum.operations.hosts import Where
+
+if TYPE_CHECKING:
+    from requorum.operations.hosts import Where
 
 
 @click.command()
@@ -15,7 +19,7 @@ from requorum.operations.hosts import Where
 @click.option("--lift", is_flag=True, help="Remove the fences of an earlier `requorum fence`.")
 @options.powered_off
 @consent.options
-@options.output
+@options.output()
 def fence(where: Where, lift: bool, powered_off: tuple[str, ...], yes: bool, confirm: str, output: str) -> int:
     """Stop etcd and everything that writes to it on every host, and keep it stopped, even after a reboot.
 
@@ -23,12 +27,16 @@ def fence(where: Where, lift: bool, powered_off: tuple[str, ...], yes: bool, con
     `requorum recover` takes over these fences. --lift removes them and starts what systemd or
     kubelet ran before.
     """
+    from requorum.cli import render, screen
+    from requorum.operations import fence as operation
+    from requorum.operations import hosts
+
     with hosts.opened(where, powered_off) as world:
         if lift:
             done = operation.lift(world, powered_off=powered_off)
         else:
             done = operation.fence(world, consent.operator(yes, confirm, output), powered_off=powered_off)
-    if output in ("json", "yaml"):
+    if options.for_programs(output):
         render.data(done, output)
     else:
         made = render.table("host", "", "what")

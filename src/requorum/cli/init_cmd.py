@@ -1,20 +1,21 @@
 """``requorum init``: write requorum's own inventory from what is found on some hosts."""
 
+from __future__ import annotations
+
 import io
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import click
-from ruamel.yaml import YAML
 
 from requorum import errors
-from requorum.cli import options, screen
+from requorum.cli import options
 from requorum.errors import RequorumError, UsageError
-from requorum.hosts import files, openssh
-from requorum.inventory.inventory import SCHEMA, Host
-from requorum.operations.hosts import Where, opened
-from requorum.operations.survey import survey_hosts
-from requorum.survey.evidence import HostEvidence, MemberEvidence, Unknown
+
+if TYPE_CHECKING:
+    from requorum.inventory.inventory import Host
+    from requorum.operations.hosts import Where
+    from requorum.survey.evidence import HostEvidence, MemberEvidence
 
 DEFAULT = "requorum.yaml"
 
@@ -34,6 +35,14 @@ def init(where: Where, cluster: str, save: Path) -> int:
 
     It holds roles, units and how to reach the hosts. Names, URLs, directories and certificates are read from the hosts each time.
     """
+    from ruamel.yaml import YAML
+
+    from requorum.cli import screen
+    from requorum.hosts import files
+    from requorum.inventory.inventory import SCHEMA
+    from requorum.operations.hosts import opened
+    from requorum.operations.survey import survey_hosts
+
     if save.exists():
         raise UsageError(f"{save} exists already", hint="requorum overwrites nothing: choose another name with --save")
     if not where.given:
@@ -45,11 +54,13 @@ def init(where: Where, cluster: str, save: Path) -> int:
         hosts = {host.name: _entry(host, seen[host.name], members.get(host.name)) for host in world.inventory.hosts}
         name = cluster or world.inventory.cluster
         others = {other: named.as_written() for other, named in world.inventory.others.items()}
+        accepted = {one.name: {"date": one.date, "reason": one.reason} for one in world.inventory.accepted}
     left_out = [host for host, entry in hosts.items() if not entry.get("roles")]
     data = {
         "schema": SCHEMA,
         "cluster": name,
         **({"clusters": others} if others else {}),
+        **({"accepted": accepted} if accepted else {}),
         "hosts": {host: body for host, body in hosts.items() if body.get("roles")},
     }
     if not data["hosts"]:
@@ -69,6 +80,9 @@ def init(where: Where, cluster: str, save: Path) -> int:
 
 
 def _entry(host: Host, seen: HostEvidence, member: MemberEvidence | None) -> dict[str, Any]:
+    from requorum.hosts import openssh
+    from requorum.survey.evidence import Unknown
+
     roles = []
     found = member is not None and not isinstance(member.deployment, Unknown) and member.deployment.supervised
     if found:

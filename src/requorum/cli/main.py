@@ -5,10 +5,12 @@ import gc
 import io
 import os
 import sys
+from typing import Any, TextIO
 
 import click
 
 from requorum import __version__, errors
+from requorum.cli import log
 from requorum.cli.commands import cli
 from requorum.errors import RequorumError
 
@@ -16,20 +18,42 @@ _NO_BUG = (errno.EACCES, errno.EPERM, errno.EROFS, errno.ENOSPC, errno.EDQUOT)
 """What this machine's disks may answer, whatever the program does."""
 
 
+class _Pipe(io.FileIO):
+    """A reader that leaves (``| head``) neither stops a run halfway nor changes its exit code."""
+
+    def write(self, data: Any, /) -> int:
+        try:
+            return super().write(data)
+        except BrokenPipeError:
+            return len(data)
+
+
+def _robust(stream: TextIO) -> TextIO:
+    """The stream, such that neither a closed pipe nor a character that a terminal lacks ends a command."""
+    if not isinstance(stream, io.TextIOWrapper):
+        return stream
+    stream.reconfigure(errors="backslashreplace")
+    if stream.seekable() or stream.isatty():
+        return stream
+    pipe = io.BufferedWriter(_Pipe(stream.fileno(), "w", closefd=False))
+    return io.TextIOWrapper(pipe, stream.encoding, stream.errors, line_buffering=True)
+
+
 def main() -> None:
     """Run, and exit with the code that the outcome stands for."""
     gc.set_threshold(20_000)  # at 700, a tenth of the start goes into looking for cycles among what is imported
-    for stream in (sys.stdout, sys.stderr):
-        if isinstance(stream, io.TextIOWrapper):
-            stream.reconfigure(errors="backslashreplace")  # no character that a terminal lacks ends a command
+    sys.stdout, sys.stderr = _robust(sys.stdout), _robust(sys.stderr)
     try:
-        code = cli.main(standalone_mode=False)
+        code = cli.main(prog_name="requorum", standalone_mode=False)
     except click.ClickException as err:
         from requorum.cli import screen
 
         shown = io.StringIO()
         err.show(shown)
-        screen.say(*shown.getvalue().splitlines(), err=True)
+        if log.is_json():
+            _say(err.format_message(), "", "")
+        else:
+            screen.say(*shown.getvalue().splitlines(), err=True)
         sys.exit(errors.UsageError.exit_code if isinstance(err, click.UsageError) else err.exit_code)
     except click.Abort:
         _say("interrupted", "", "")
@@ -40,9 +64,6 @@ def main() -> None:
     except KeyboardInterrupt:
         _say("interrupted", "", "if a run had begun: requorum runs shows it")
         sys.exit(errors.INTERRUPTED)
-    except BrokenPipeError:
-        os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
-        sys.exit(1)
     except Exception as err:
         inner = err
         while isinstance(inner, ExceptionGroup) and len(inner.exceptions) == 1:
@@ -51,7 +72,7 @@ def main() -> None:
             _say(f"{os.fsdecode(inner.filename)}: {inner.strerror}", "", "")
             sys.exit(RequorumError.exit_code)
         if not isinstance(inner, RequorumError):
-            sys.exit(_bug())
+            sys.exit(_bug(inner))
         _say(inner.message, inner.changed, inner.hint)
         sys.exit(inner.exit_code)
     sys.exit(code if isinstance(code, int) else 0)
@@ -60,6 +81,9 @@ def main() -> None:
 def _say(message: str, changed: str, hint: str) -> None:
     from requorum.cli import screen  # --help and --version need none
 
+    if log.is_json():
+        log.event("error", message=message, changed=changed, hint=hint)
+        return
     for name, style, text in (
         ("error", "bold red", message),
         ("changed", "bold", changed),
@@ -71,7 +95,7 @@ def _say(message: str, changed: str, hint: str) -> None:
             screen.console(err=True).print(line, *more, sep="\n", soft_wrap=True)
 
 
-def _bug() -> int:
+def _bug(err: Exception) -> int:
     """Write the traceback to a file: an operator at 3 a.m. needs one line, whoever mends it needs all."""
     import datetime
     import platform
@@ -84,7 +108,7 @@ def _bug() -> int:
         file.write(
             f"requorum {__version__}, Python {platform.python_version()}\n{sys.argv}\n\n{traceback.format_exc()}"
         )
-    last = traceback.format_exc().strip().splitlines()[-1]
+    last = traceback.format_exception_only(err)[-1].strip()
     _say(
         f"this is a bug in requorum: {last}",
         "if a run had begun, it stopped where it was: requorum runs shows it",

@@ -1,12 +1,16 @@
 """``requorum member replace``: a new member in the place of a broken one, while quorum holds."""
 
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
 import click
 
 from requorum import errors
-from requorum.cli import consent, options, render, render_run
-from requorum.operations import hosts
-from requorum.operations import replace as operation
-from requorum.operations.hosts import Where
+from requorum.cli import complete, consent, options
+
+if TYPE_CHECKING:
+    from requorum.operations.hosts import Where
 
 
 @click.group()
@@ -15,13 +19,20 @@ def member() -> None:
 
 
 @member.command("replace")
-@click.argument("name")
+@click.argument("name", shell_complete=complete.members)
 @options.where
-@click.option("--with", "on", default="", metavar="HOST", help="Let another etcd host of the inventory take its place.")
+@click.option(
+    "--with",
+    "on",
+    default="",
+    metavar="HOST",
+    shell_complete=complete.hosts,
+    help="Let another etcd host of the inventory take its place.",
+)
 @options.powered_off
 @click.option("--dry-run", is_flag=True, help="Print every command and change nothing.")
 @consent.options
-@options.output
+@options.output("name")
 def replace_member(
     name: str,
     where: Where,
@@ -36,13 +47,17 @@ def replace_member(
 
     Works only while the others have quorum. Nothing is restored: the new member gets its data from the leader.
     """
+    from requorum.cli import render, render_run
+    from requorum.operations import hosts
+    from requorum.operations import replace as operation
+
     operator = consent.operator(yes, confirm, output)
     with hosts.opened(where, powered_off) as world:
         if not dry_run:
             return render_run.recovery(operation.replace(world, name, operator, on=on, powered_off=powered_off), output)
         planned = operation.plan_replacement(world, name, on=on, powered_off=powered_off)
-    if output in ("json", "yaml"):
-        render.data(planned.plan, output)
+    if options.for_programs(output):
+        render.data(planned.plan, output, [planned.plan.run])
     else:
         render_run.planned(planned, wide=output == "wide", commands=True)
     return errors.DONE

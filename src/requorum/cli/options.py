@@ -1,31 +1,70 @@
 """The options that several commands share."""
 
+from __future__ import annotations
+
 import functools
 import sys
 from collections.abc import Callable, Sequence
 from dataclasses import replace
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import TYPE_CHECKING, Any, TypeVar
 
 import click
 from click.core import ParameterSource
 
-from requorum.cli import screen
-from requorum.operations.hosts import Where
+from requorum.cli import complete
+
+if TYPE_CHECKING:
+    from requorum.operations.hosts import Where
 
 F = TypeVar("F", bound=Callable[..., Any])
+JSONPATH = "jsonpath="
 
 
-def output(func: F) -> F:
-    """``-o``."""
+class _Format(click.Choice[str]):
+    """One of some words, or ``jsonpath=TEMPLATE``: a template that cannot be read is said before anything is done."""
+
+    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> str:
+        if not value.startswith(JSONPATH):
+            return super().convert(value, param, ctx)
+        from requorum.cli import selection
+
+        selection.parsed(value.removeprefix(JSONPATH))
+        return str(value)
+
+
+def output(*more: str) -> Callable[[F], F]:
+    """``-o``, with ``more`` formats than every command has."""
+    formats = ["table", "wide", "json", "yaml", *more, JSONPATH]
     return click.option(
         "-o",
         "--output",
-        type=click.Choice(["table", "wide", "json", "yaml"]),
+        type=_Format(formats),
         default="table",
-        show_default=True,
-        help="Output format. Progress goes to standard error.",
-    )(func)
+        metavar="FORMAT",
+        help=f"One of {', '.join(formats)}TEMPLATE. Progress goes to standard error.",
+    )
+
+
+def for_programs(output: str) -> bool:
+    """Whether an answer is wanted as data."""
+    return output not in ("table", "wide")
+
+
+def run(func: F) -> F:
+    """The argument ``RUN``."""
+    return click.argument("run", shell_complete=complete.runs)(func)
+
+
+def source(func: F) -> F:
+    """``--source``."""
+    text = "Rebuild from this source (by its name in the survey)."
+    return click.option("--source", default="", metavar="ID", shell_complete=complete.sources, help=text)(func)
+
+
+def explain(func: F) -> F:
+    """``--explain``."""
+    return click.option("--explain", is_flag=True, help="Also show why: the rule, and what proves it.")(func)
 
 
 def _seconds(_ctx: click.Context, _param: click.Parameter, value: str) -> float:
@@ -41,31 +80,34 @@ def _seconds(_ctx: click.Context, _param: click.Parameter, value: str) -> float:
     return seconds
 
 
-def again(
-    where: Where,
-    *,
-    snapshots: Sequence[str] = (),
-    source: str = "",
-    powered_off: Sequence[str] = (),
-    without: Sequence[str] = (),
-    seen_revision: int = 0,
-) -> list[str]:
-    """The options that mean the same once more, as far as they were typed."""
-    named = [
+def again(where: Where, powered_off: Sequence[str] = ()) -> list[str]:
+    """The options that name the same hosts once more, as far as they were typed."""
+    words = _given(
         ("-i", str(where.inventory_path or "") if where.typed else ""),
         ("--hosts", where.hosts),
         ("--cluster", where.cluster),
         ("-u", where.user),
         ("--private-key", where.key),
         ("--etcd-dir", str(where.etcd_dir or "")),
+        *(("--powered-off", name) for name in powered_off),
+    )
+    return [*words, "-K"] if where.password is _password else words
+
+
+def sources_again(
+    *, snapshots: Sequence[str] = (), source: str = "", without: Sequence[str] = (), seen_revision: int = 0
+) -> list[str]:
+    """The same for what a recovery is to be made from."""
+    return _given(
         *(("--snapshot", name) for name in snapshots),
         ("--source", source),
-        *(("--powered-off", name) for name in powered_off),
         *(("--without", name) for name in without),
         ("--seen-revision", str(seen_revision or "")),
-    ]
-    out = [word for option, value in named if value for word in (option, value)]
-    return [*out, "-K"] if where.password is _password else out
+    )
+
+
+def _given(*pairs: tuple[str, str]) -> list[str]:
+    return [word for option, value in pairs if value for word in (option, value)]
 
 
 def where(func: F) -> F:
@@ -103,6 +145,9 @@ def hosts(func: F) -> F:
         wait: float,
         **others: Any,
     ) -> Any:
+        from requorum.cli import screen
+        from requorum.operations.hosts import Where
+
         source = click.get_current_context().get_parameter_source("inventory_path")
         at = Where(
             inventory_path=inventory_path,
@@ -132,7 +177,13 @@ def hosts(func: F) -> F:
         click.option("-b", "--become", is_flag=True, hidden=True),
         click.option("--private-key", default="", metavar="FILE", help="The key to log in with, as Ansible's."),
         click.option("-u", "--user", default="", help="Whom to log in as where the inventory does not say it."),
-        click.option("--hosts", default="", metavar="A,B,C", help="Host names instead of an inventory."),
+        click.option(
+            "--hosts",
+            default="",
+            metavar="A,B,C",
+            shell_complete=complete.hosts,
+            help="Host names instead of an inventory.",
+        ),
         click.option(
             "-i",
             "--inventory",
@@ -149,10 +200,13 @@ def hosts(func: F) -> F:
 
 def _accept(text: str) -> bool:
     """Show host keys, and ask whether they are the right ones."""
+    from requorum.cli import screen
+
     screen.console(err=True).print(*text.split("\n"), sep="\n")
     return click.confirm("Are these their keys?", err=True)
 
 
+@functools.cache  # nobody types it twice
 def _password() -> str:
     return str(click.prompt("sudo password of the hosts", hide_input=True, err=True))
 
@@ -194,6 +248,7 @@ def powered_off(func: F) -> F:
         "--powered-off",
         multiple=True,
         metavar="NAME",
+        shell_complete=complete.hosts,
         help="A host or member that is certainly off. Can be repeated.",
     )(func)
 
@@ -204,5 +259,6 @@ def without(func: F) -> F:
         "--without",
         multiple=True,
         metavar="HOST",
+        shell_complete=complete.hosts,
         help="A host of the run that is gone, or not to be touched; may be given several times.",
     )(func)

@@ -1,27 +1,29 @@
 """``requorum plan``: everything is read in full, and what would be done is printed as a runbook."""
 
-import shlex
+from __future__ import annotations
+
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 import click
 
-from requorum.cli import options, render, render_run, screen
-from requorum.operations import hosts
-from requorum.operations import plan as operation
-from requorum.operations.hosts import Where
+from requorum.cli import options
+
+if TYPE_CHECKING:
+    from requorum.operations.hosts import Where
 
 
 @click.command()
 @options.where
 @options.snapshots
-@click.option("--source", default="", help="Rebuild from this source (by its name in the survey).")
+@options.source
 @options.powered_off
 @options.without
 @options.seen_revision
 @click.option(
     "--save", type=click.Path(path_type=Path, dir_okay=False), help="Write the plan to a file for recover --plan."
 )
-@options.output
+@options.output()
 def plan(
     where: Where,
     snapshots: tuple[str, ...],
@@ -33,6 +35,10 @@ def plan(
     output: str,
 ) -> None:
     """Read everything in full, decide, and print the exact steps; changes nothing."""
+    from requorum.cli import following, render, render_run, screen
+    from requorum.operations import hosts
+    from requorum.operations import plan as operation
+
     if save is not None:
         operation.gate_new(save)  # before minutes of reading
     with hosts.opened(where, powered_off) as world:
@@ -44,20 +50,17 @@ def plan(
             without=without,
             seen_revision=seen_revision,
         )
+    following.remember(planned.survey, planned.verdict)
     if save is not None:
         operation.save(planned.plan, save)
-    if output in ("json", "yaml"):
+    if options.for_programs(output):
         render.data(planned.plan, output)
     else:
         render_run.planned(planned, wide=output == "wide", commands=True)
         words = ["--plan", str(save)]
         if save is None:
-            words = options.again(
-                where,
-                snapshots=snapshots,
-                source=source,
-                powered_off=powered_off,
-                without=without,
-                seen_revision=seen_revision,
+            words = options.again(where, powered_off)
+            words += options.sources_again(
+                snapshots=snapshots, source=source, without=without, seen_revision=seen_revision
             )
-        screen.say("", f"to do all this: {shlex.join(['requorum', 'recover', *words])}")
+        screen.say("", f"to do all this: {following.typed('recover', *words)}")

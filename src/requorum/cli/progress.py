@@ -11,7 +11,7 @@ from rich.live import Live
 from rich.spinner import Spinner
 from rich.table import Table
 
-from requorum.cli import render, screen
+from requorum.cli import log, render, screen
 from requorum.procedures.values import Step
 
 _MARKS = {"done": ("ok", "green"), "failed": ("failed", "bold red"), "undone": ("undone", "yellow")}
@@ -43,7 +43,8 @@ class Shown:
         if self.asked_to_stop.is_set():
             raise KeyboardInterrupt
         self.asked_to_stop.set()
-        print("stopping: the programs that are under way are ended; Ctrl-C again waits for nothing", file=sys.stderr)
+        stream = log.Notes() if log.is_json() else sys.stderr
+        print("stopping: the programs that are under way are ended; Ctrl-C again waits for nothing", file=stream)
 
     def interrupted(self) -> bool:
         """Whether Ctrl-C was pressed."""
@@ -96,3 +97,15 @@ class Shown:
         for host, (began, text) in list(self.transfers.items()):
             grid.add_row("   ", Spinner("dots"), host, f"{time.monotonic() - began:.0f} s {text}")
         return grid
+
+
+class Logged(Shown):
+    """The same for ``--log-json``."""
+
+    def phase(self, number: int, of: int, title: str) -> None:
+        """A phase begins."""
+        log.event("phase", number=number, of=of, message=title)
+
+    def step(self, step: Step, state: str, detail: str) -> None:
+        """A step begins or ends."""
+        log.event("step", step=step.id, kind=step.kind, target=step.who, state=state, message=detail)

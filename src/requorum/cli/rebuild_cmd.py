@@ -1,14 +1,17 @@
 """``requorum rebuild``: copied data dirs in, a proper snapshot out."""
 
+from __future__ import annotations
+
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 import click
 
 from requorum import errors
-from requorum.cli import options, render, screen
-from requorum.operations import rebuild as operation
-from requorum.reports.rebuild import Rebuilt
-from requorum.verdict.words import loss_text
+from requorum.cli import options
+
+if TYPE_CHECKING:
+    from requorum.reports.rebuild import Rebuilt
 
 
 @click.command()
@@ -17,7 +20,7 @@ from requorum.verdict.words import loss_text
 @click.option(
     "--wal-dir", "wal_dirs", multiple=True, type=click.Path(path_type=Path), help="The WAL dir of the n-th DIR."
 )
-@click.option("--source", default="", help="Rebuild from this source (by its name in the survey).")
+@options.source
 @options.snapshots
 @options.seen_revision
 @options.etcd_dir
@@ -37,6 +40,9 @@ def rebuild(
     The dirs are only read. `etcdutl snapshot restore` takes the result, hash check included. Exits with 3 if more may be lost
     than is stated, or if the source that you name is not the best.
     """
+    from requorum.cli import render
+    from requorum.operations import rebuild as operation
+
     rebuilt = operation.rebuild(
         dirs,
         target,
@@ -55,7 +61,12 @@ def rebuild(
 
 def _print(done: Rebuilt) -> None:
     """What was seen, what was built of it, and what is not in it."""
-    render.survey_and_verdict(done.judged.survey, done.judged.verdict)
+    from requorum.cli import render, screen
+    from requorum.verdict.words import loss_text
+
+    verdict = done.judged.verdict
+    chosen = verdict.kind == "undecided" or done.report.source != verdict.source
+    render.survey_and_verdict(done.judged.survey, verdict, named=done.report.source if chosen else None)
     out, source, built = screen.console(), done.report.source, done.report.snapshot
     out.print(
         "",

@@ -1,18 +1,20 @@
 """``requorum recover`` and ``requorum resume``: carry a plan out, or go on with one that was begun."""
 
+from __future__ import annotations
+
 import contextlib
-import functools
 from dataclasses import replace as replace_in
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 import click
 
-from requorum.cli import consent, options, render_run, screen
+from requorum.cli import consent, options
 from requorum.errors import UsageError
-from requorum.operations import hosts, plan, replace, together
-from requorum.operations import recover as operation
-from requorum.operations.hosts import Where
-from requorum.operations.operator import Operator
+
+if TYPE_CHECKING:
+    from requorum.operations.hosts import Where
+    from requorum.operations.operator import Operator
 
 ALL = "all"
 """The name that stands for all clusters of an inventory."""
@@ -22,12 +24,13 @@ ALL = "all"
 @options.where
 @options.snapshots
 @click.option("--plan", "plan_path", type=click.Path(path_type=Path), help="Carry out this saved plan.")
-@click.option("--source", default="", help="Rebuild from this source (by its name in the survey).")
+@options.source
 @options.powered_off
 @options.without
 @options.seen_revision
+@options.explain
 @consent.options
-@options.output
+@options.output("name")
 def recover(
     where: Where,
     snapshots: tuple[str, ...],
@@ -36,16 +39,22 @@ def recover(
     powered_off: tuple[str, ...],
     without: tuple[str, ...],
     seen_revision: int,
+    explain: bool,
     yes: bool,
     confirm: str,
     output: str,
 ) -> int:
     """Survey, decide, plan, and carry the plan out. No data is moved until everything is checked and you agree.
 
-    First it stops and fences etcd and everything that writes to it. Then it builds and proves the source, and restores it on
-    every host beside the old data. Then it asks, and only then swaps old and new data. `requorum plan` prints all steps.
+    It asks twice. First whether to stop etcd and everything that writes to it. Then it builds and proves the source, and restores
+    it on every host beside the old data. Only when you type the cluster's name are old and new data swapped. `requorum plan`
+    prints all steps.
     """
-    operator = consent.operator(yes, confirm, output)
+    from requorum.cli import render_run, screen
+    from requorum.operations import hosts, plan, replace
+    from requorum.operations import recover as operation
+
+    operator = consent.operator(yes, confirm, output, explain=explain)
     if plan_path is not None:
         if snapshots or source or powered_off or without or seen_revision:
             raise UsageError("--plan already says what to recover from, who takes part, and what was served")
@@ -73,7 +82,10 @@ def recover(
 
 def _all(where: Where, powered_off: tuple[str, ...], without: tuple[str, ...], operator: Operator, output: str) -> int:
     """Recover every cluster that the inventory names."""
-    where = replace_in(where, cluster="", password=functools.cache(where.password))  # nobody types it twice
+    from requorum.cli import render_run
+    from requorum.operations import hosts, together
+
+    where = replace_in(where, cluster="")
     names = ["", *where.inventory().others]
     with contextlib.ExitStack() as stack:
         worlds = [stack.enter_context(hosts.opened(replace_in(where, cluster=name), powered_off)) for name in names]
@@ -82,15 +94,29 @@ def _all(where: Where, powered_off: tuple[str, ...], without: tuple[str, ...], o
 
 
 @click.command()
-@click.argument("run")
+@options.run
 @options.where
 @options.without
 @click.option("--take-over", is_flag=True, help="Take the lock of a holder that is certainly gone.")
+@click.option("--runbook", is_flag=True, help="Only print what is left, as commands to type by hand.")
 @consent.options
-@options.output
+@options.output("name")
 def resume(
-    run: str, where: Where, without: tuple[str, ...], take_over: bool, yes: bool, confirm: str, output: str
+    run: str,
+    where: Where,
+    without: tuple[str, ...],
+    take_over: bool,
+    runbook: bool,
+    yes: bool,
+    confirm: str,
+    output: str,
 ) -> int:
     """Continue an interrupted run from its journal: the one on this machine or, with -i, the one on its hosts."""
+    from requorum.cli import render_run, screen
+    from requorum.operations import recover as operation
+
+    if runbook:
+        screen.say(*operation.remaining(run, where))
+        return 0
     operator = consent.operator(yes, confirm, output)
     return render_run.recovery(operation.resume(run, where, operator, take_over=take_over, without=without), output)

@@ -9,20 +9,31 @@ import msgspec
 from rich.table import Table
 from ruamel.yaml import YAML
 
-from requorum.cli import screen
+from requorum.cli import options, screen
 from requorum.proof.prove import Proof
 from requorum.survey.evidence import DbEvidence, LiveEvidence, LogEvidence, MemberEvidence, Survey, Tail, Unknown
+from requorum.verdict.brief import Brief, brief
 from requorum.verdict.findings import not_seen
-from requorum.verdict.rules import why_of
-from requorum.verdict.values import Finding, Verdict
+from requorum.verdict.rules import facts_of, why_of
+from requorum.verdict.values import Finding, Source, Verdict
 from requorum.verdict.words import loss_text
 
+BEST = 3
+"""So many sources are shown where there is nothing to choose."""
 _LEVELS = {"danger": "bold red", "warning": "yellow", "info": ""}
 _COLOURS = {"healthy": "green", "start as is": "green", "rebuild": "yellow", "replace members": "yellow"}
 
 
-def data(value: Any, how: str) -> None:
-    """Print a value as JSON or YAML; ids stay numbers, as etcd's own JSON has them."""
+def data(value: Any, how: str, names: Sequence[str] = ()) -> None:
+    """Print a value as JSON or YAML, a part of it, or its ``names``; ids stay numbers, as etcd's own JSON has them."""
+    if how == "name":
+        sys.stdout.writelines(f"{screen.printable(name)}\n" for name in names)
+        return
+    if how.startswith(options.JSONPATH):
+        from requorum.cli import selection
+
+        sys.stdout.write(selection.filled(how.removeprefix(options.JSONPATH), msgspec.to_builtins(value)))
+        return
     json = msgspec.json.format(msgspec.json.encode(value), indent=2).decode()
     if how == "json":
         sys.stdout.write(screen.escaped(json) + "\n")
@@ -44,12 +55,20 @@ def table(*columns: str, gap: int = 2) -> Table:
 
 
 def survey_and_verdict(
-    survey: Survey, verdict: Verdict, *, wide: bool = False, explain: bool = True, following: str = ""
+    survey: Survey,
+    verdict: Verdict,
+    *,
+    wide: bool = False,
+    explain: bool = True,
+    following: str = "",
+    needs: str = "",
+    named: Source | None = None,
 ) -> None:
     """The verdict with what it means, what was surveyed and found, and what the cluster can be rebuilt from. ``explain``: with
-    the proof; ``following``: the command that leads on."""
+    the proof; ``following``: the command that leads on; ``needs``: what it would be refused for; ``named``: the
+    source that the operator has chosen."""
     out = screen.console()
-    _verdict(survey, verdict, following)
+    _verdict(verdict, brief(survey, verdict, named), following, needs)
     if survey.members:
         out.print()
         out.print(_members(survey, wide=wide))
@@ -62,38 +81,48 @@ def survey_and_verdict(
         findings(sorted(verdict.findings, key=lambda finding: list(_LEVELS).index(finding.level)))
     if verdict.sources and verdict.kind not in ("healthy", "replace members") and (explain or verdict.start is None):
         out.print()
-        out.print(_sources(verdict))
-    if verdict.proof:
+        shown = verdict.sources if explain or verdict.kind == "undecided" else verdict.sources[:BEST]
+        out.print(_sources(shown))
+        if len(shown) < len(verdict.sources):
+            out.print(f"   and {len(verdict.sources) - len(shown)} more")
+    if explain:
         out.print()
-        if not explain:
-            out.print("why: the same with --explain")
-            return
+        for fact, others in facts_of(verdict.rule):
+            out.item("- ", fact + (f" (so not rule {', '.join(others)})" if others else ""))
         for line in (f"rule {verdict.rule}: {why_of(verdict.rule)}", *verdict.proof):
             out.item("- ", line)
+    elif verdict.proof:
+        out.print("", "why: the same with --explain", sep="\n")
 
 
-def findings(found: Sequence[Finding]) -> None:
-    """A line for each."""
+def findings(found: Sequence[Finding], *, named: bool = False) -> None:
+    """A line for each; what goes for several members is said once. ``named``: with what an inventory calls a warning."""
+    subjects: dict[tuple[str, str], list[str]] = {}
     for finding in found:
-        text = f"{finding.subject}: {finding.text}"
-        screen.console().print(screen.styled((f"{finding.level}: ", _LEVELS[finding.level]), text))
+        name = f" [{finding.name}]" if named and finding.name and finding.level == "warning" else ""
+        subjects.setdefault((finding.level, finding.text + name), []).append(finding.subject)
+    for (level, text), who in subjects.items():
+        screen.console().print(
+            screen.styled((f"{level}: ", _LEVELS[level]), f"{', '.join(dict.fromkeys(who))}: {text}")
+        )
 
 
-def _verdict(survey: Survey, verdict: Verdict, following: str) -> None:
-    """What to do, what is lost, how sure that is, how old the data is."""
+def _verdict(verdict: Verdict, short: Brief, following: str, needs: str) -> None:
+    """What to do, what is lost, how sure that is, how old the data is, what is missing."""
     out = screen.console()
-    probable = " (probable: --verify reads everything)" if verdict.probable else ""
-    out.print(screen.styled("verdict: ", (verdict.kind, f"bold {_COLOURS.get(verdict.kind, 'red')}"), probable))
-    out.item("  ", verdict.summary)
-    if verdict.refusal:
-        out.item("  ", screen.styled(("refused: ", "bold red"), verdict.refusal))
-        if verdict.refusal_hint:
-            out.item("  ", f"hint: {verdict.refusal_hint}")
-    changed = max((member.db.modified for member in survey.members if isinstance(member.db, DbEvidence)), default="")
-    if changed and verdict.kind in ("start as is", "rebuild"):
-        out.item("  ", f"last write to a db file: {changed}")
+    out.print(screen.styled("verdict: ", (verdict.kind, f"bold {_COLOURS.get(verdict.kind, 'red')}")))
     if following and not verdict.refusal:
         out.print(screen.styled("  type: ", (following, "bold")), soft_wrap=True)
+    out.item("  what: ", short.what)
+    if short.loss:
+        out.item("  loss: ", screen.styled((short.loss, "bold")))
+    out.item("  sure: ", screen.styled((short.sure, "bold"), f": {short.because}"))
+    if short.age:
+        out.item("  age:  ", short.age)
+    if verdict.refusal:
+        needs = "; ".join(filter(None, [f"refused: {verdict.refusal}", verdict.refusal_hint]))
+    if needs:
+        out.item("  need: ", screen.styled((needs, "yellow")))
 
 
 def _members(survey: Survey, *, wide: bool) -> Table:
@@ -119,15 +148,17 @@ def _member_row(survey: Survey, member: MemberEvidence) -> list[str]:
         replayed = str(member.tail.revision) if not member.tail.doubts else f"<= {member.tail.revision}"
     return [
         member.name,
-        "running" if running else "not seen" if not_seen(survey, member) else "stopped",
+        "running" if running else "unknown" if not_seen(survey, member) else "stopped",
         log,
         db,
         replayed,
-        _files(member),
+        _files(survey, member),
     ]
 
 
-def _files(member: MemberEvidence) -> str:
+def _files(survey: Survey, member: MemberEvidence) -> str:
+    if not_seen(survey, member):
+        return "not read" if member.reachable else "not reached"
     words = []
     for name, part in (("log", member.log), ("db", member.db)):
         if isinstance(part, Unknown):
@@ -139,9 +170,9 @@ def _files(member: MemberEvidence) -> str:
     return ", ".join(words) or "sound"
 
 
-def _sources(verdict: Verdict) -> Table:
+def _sources(sources: Sequence[Source]) -> Table:
     made = table("", "source", ">revision", "loss")
-    for number, source in enumerate(verdict.sources, 1):
+    for number, source in enumerate(sources, 1):
         about = "" if source.revision_exact else "<= "
         made.add_row(str(number), source.id, f"{about}{source.revision}", loss_text(source.loss))
     return made

@@ -3,16 +3,17 @@
 import shlex
 
 from requorum import errors
-from requorum.cli import render, screen
+from requorum.cli import options, render, screen
 from requorum.procedures.make import FULL
 from requorum.reports.plan import Planned
 from requorum.reports.runs import Recovery
 from requorum.run import runbook
 
 
-def planned(found: Planned, *, wide: bool = False, commands: bool = False) -> None:
+def planned(found: Planned, *, wide: bool = False, explain: bool = False, commands: bool = False) -> None:
     """What was seen and decided, and what will be done: phase by phase, or with every command, as a runbook."""
-    render.survey_and_verdict(found.survey, found.verdict, wide=wide)
+    named = found.plan.source if found.plan.named else None
+    render.survey_and_verdict(found.survey, found.verdict, wide=wide, explain=explain or wide or commands, named=named)
     out, plan = screen.console(), found.plan
     out.print()
     if commands:
@@ -24,8 +25,8 @@ def planned(found: Planned, *, wide: bool = False, commands: bool = False) -> No
             if plan.kind == "replace member"
             else "requorum plan"
         )
-        out.print(f"plan {plan.run} for {plan.cluster} (etcd {plan.etcd_version}); `{how}` prints every command:")
-        for number, phase in enumerate(plan.phases, 1):
+        out.print(f"plan {plan.run} for {plan.cluster} (etcd {plan.etcd_version}); `{how}` prints every command")
+        for number, phase in enumerate(plan.phases if explain or wide or plan.kind == "replace member" else (), 1):
             who = ", ".join(step.who for step in phase.steps if step.who)
             out.print(f"{number:2}. {phase.title}" + (f" ({who})" if who else ""))
     if plan.full:
@@ -36,8 +37,8 @@ def planned(found: Planned, *, wide: bool = False, commands: bool = False) -> No
 
 def recovery(done: Recovery, output: str) -> int:
     """How a run ended, in the way that was asked for; returns its exit code."""
-    if output in ("json", "yaml"):
-        render.data(done, output)
+    if options.for_programs(output):
+        render.data(done, output, [done.run])
     else:
         _recovery(done, wide=output == "wide")
     return errors.DONE_WITH_WARNINGS if done.warnings else errors.DONE

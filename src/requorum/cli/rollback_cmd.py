@@ -1,24 +1,28 @@
 """``requorum rollback``: put everything back as it was before a run."""
 
+from __future__ import annotations
+
 import shlex
+from typing import TYPE_CHECKING
 
 import click
 
 from requorum import errors
-from requorum.cli import consent, options, render, screen
-from requorum.operations import rollback as operation
-from requorum.operations.hosts import Where
-from requorum.reports.runs import Rollback
+from requorum.cli import consent, options
+
+if TYPE_CHECKING:
+    from requorum.operations.hosts import Where
+    from requorum.reports.runs import Rollback
 
 
 @click.command()
-@click.argument("run")
+@options.run
 @options.where
 @options.without
 @consent.options
 @click.option("--discard-writes", type=int, default=0, metavar="N", help="Writes accepted since that may be set aside.")
 @click.option("--take-over", is_flag=True, help="Take the lock of a holder that is certainly gone.")
-@options.output
+@options.output()
 def rollback(
     run: str,
     where: Where,
@@ -34,6 +38,9 @@ def rollback(
     Each host is taken back by itself. What is gone, or cannot be written to, is passed over and listed: the same command does it
     later.
     """
+    from requorum.cli import render
+    from requorum.operations import rollback as operation
+
     done = operation.roll_back(
         run,
         where,
@@ -42,7 +49,7 @@ def rollback(
         take_over=take_over,
         without=without,
     )
-    if output in ("json", "yaml"):
+    if options.for_programs(output):
         render.data(done, output)
     else:
         _show(done)
@@ -50,6 +57,8 @@ def rollback(
 
 
 def _show(done: Rollback) -> None:
+    from requorum.cli import screen
+
     out = screen.console()
     if done.removed and not done.left:
         out.print(f"run {done.run} is rolled back; all files are as they were, but etcd takes no removed member back:")

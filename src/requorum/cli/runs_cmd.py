@@ -1,56 +1,48 @@
 """``requorum runs`` and ``requorum cleanup``: what was done on this machine, and the end of what was kept of it."""
 
+from __future__ import annotations
+
+from dataclasses import replace
+from typing import TYPE_CHECKING
+
 import click
 
-from requorum.cli import consent, options, render, screen
-from requorum.operations import runs as operation
-from requorum.operations.hosts import Where
-from requorum.reports.runs import RunOnHosts, RunRow
+from requorum.cli import complete, consent, options
+from requorum.errors import UsageError
+
+if TYPE_CHECKING:
+    from requorum.operations.hosts import Where
 
 
 @click.command()
+@click.argument("run", default="", shell_complete=complete.runs)
 @options.where
-@options.output
-def runs(where: Where, output: str) -> None:
-    """List the runs that were started on this machine, oldest first; with -i also those that the hosts know."""
+@options.output("name")
+def runs(run: str, where: Where, output: str) -> None:
+    """List every run of this machine, oldest first, or show the whole record of one; with -i also those that the hosts know.
+
+    A record stays for good: `requorum cleanup` only frees the disks.
+    """
+    from requorum.cli import render, render_records
+    from requorum.operations import runs as operation
+
     known = operation.known(where)
-    if output in ("json", "yaml"):
-        render.data(known, output)
-        return
-    out = screen.console()
-    made = render.table("run", "cluster", "verdict", "state", ">steps", "last sign of life (UTC)")
-    for column in made.columns[:2]:
-        column.no_wrap = True  # they are typed again
-    for row in known.runs:
-        last_sign = row.last_sign.replace("T", " ")[:16]
-        state = f"{row.state}: {', '.join(row.left)} left" if row.left else row.state
-        made.add_row(row.run, row.cluster, row.verdict, state, _steps(row), last_sign)
-    out.print(made if known.runs else "no runs")
-    here = {row.run for row in known.runs}
-    for elsewhere in known.on_hosts:
-        if elsewhere.run not in here:
-            out.print(f"on {', '.join(elsewhere.hosts)}: run {elsewhere.run}{_elsewhere(elsewhere)}")
-    for fault in known.unreadable:
-        out.print(f"unreadable: {fault}")
-
-
-def _elsewhere(run_on_hosts: RunOnHosts) -> str:
-    """How far a run came that was begun on another machine, and what can be typed for it here."""
-    if run_on_hosts.state == "rolled back":
-        return f" was rolled back; requorum cleanup {run_on_hosts.run} -i … removes what it had restored"
-    if run_on_hosts.state == "rolling back":
-        return f" is being rolled back; requorum rollback {run_on_hosts.run} -i … goes on"
-    if run_on_hosts.state == "finished":
-        return f" is finished; requorum rollback {run_on_hosts.run} -i … takes it back"
-    return f"; requorum resume {run_on_hosts.run} -i … goes on"
-
-
-def _steps(row: RunRow) -> str:
-    return f"{row.done}/{row.steps}" + (f" -{row.undone}" if row.undone else "")
+    if run:
+        known = replace(
+            known,
+            runs=tuple(row for row in known.runs if row.run == run),
+            on_hosts=tuple(row for row in known.on_hosts if row.run == run),
+        )
+        if not known.runs and not known.on_hosts:
+            raise UsageError(f"there is no record of a run {run} here", hint="requorum runs lists them")
+    if options.for_programs(output):
+        render.data(known, output, [row.run for row in known.runs])
+    else:
+        render_records.runs(known, whole=bool(run) or output == "wide")
 
 
 @click.command()
-@click.argument("run")
+@options.run
 @options.where
 @options.without
 @consent.options
@@ -59,6 +51,9 @@ def cleanup(run: str, where: Where, without: tuple[str, ...], yes: bool, confirm
 
     Files in the old data dirs that neither etcd nor requorum made are kept, and listed.
     """
+    from requorum.cli import screen
+    from requorum.operations import runs as operation
+
     cleaned = operation.clean_up(run, where, consent.operator(yes, confirm), without=without)
     what = "the data that it had restored" if cleaned.rolled_back else "the old data"
     out = screen.console()

@@ -14,6 +14,8 @@ from rich.segment import Segment
 from rich.table import Table
 from rich.text import Text
 
+from requorum.cli import log
+
 _TAB, _SPACES = "\t", "\u3000\u00a0"
 
 
@@ -57,6 +59,8 @@ class Screen(Console):
             self.print(Text.assemble(mark, text if isinstance(text, Text) else printable(text)))
             return
         row = Table.grid()
+        row.add_column(no_wrap=True, min_width=len(mark))
+        row.add_column(overflow="fold")  # a long path goes on in the next line: none is cut short
         row.add_row(mark, text)
         self.print(row)
 
@@ -73,7 +77,7 @@ class Screen(Console):
 
 def console(*, err: bool = False) -> Screen:
     """A console for answers (standard output) or for progress (standard error)."""
-    stream = sys.stderr if err else sys.stdout
+    stream = sys.stdout if not err else log.Notes() if log.is_json() else sys.stderr
     width = None if stream.isatty() else 200
     return Screen(file=stream, highlight=False, width=width, emoji=False, markup=False)
 

@@ -1,17 +1,17 @@
 """``requorum survey``: look at every disk, change nothing, say what is possible."""
 
-import shlex
-from collections.abc import Sequence
+from __future__ import annotations
+
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 import click
 
-from requorum.cli import options, render
+from requorum.cli import options
 from requorum.errors import UsageError
-from requorum.operations import hosts
-from requorum.operations import survey as operation
-from requorum.operations.hosts import Where
-from requorum.verdict.values import REBUILD, START_AS_IS, UNDECIDED, Verdict
+
+if TYPE_CHECKING:
+    from requorum.operations.hosts import Where
 
 
 @click.command()
@@ -25,8 +25,8 @@ from requorum.verdict.values import REBUILD, START_AS_IS, UNDECIDED, Verdict
 )
 @click.option("--from", "saved", type=click.Path(path_type=Path), help="Judge a survey saved with -o json.")
 @click.option("--verify", is_flag=True, help="Read every file in full: hashes, records, checksums.")
-@click.option("--explain", is_flag=True, help="Also show why: the rule, and what proves it.")
-@options.output
+@options.explain
+@options.output("name")
 def survey(
     dirs: tuple[Path, ...],
     where: Where,
@@ -43,37 +43,38 @@ def survey(
 
     Give an inventory, or data dirs as copied from the hosts (DIRS). Only reads, and takes no lock.
     """
+    from requorum.cli import following, render
+    from requorum.operations import hosts
+    from requorum.operations import survey as operation
+
+    leads_on = needs = ""
+    more = options.sources_again(snapshots=snapshots, seen_revision=seen_revision)
     if saved:
-        surveyed = operation.load(saved)
+        judged = operation.judged(operation.load(saved), seen_revision)
     elif dirs:
         if where.hosts or (where.inventory_path and where.typed):
             raise UsageError("give data dirs or an inventory, not both")
-        surveyed = operation.survey_dirs(dirs, snapshots, wal_dirs, in_full=verify)
+        judged = operation.judged(operation.survey_dirs(dirs, snapshots, wal_dirs, in_full=verify), seen_revision)
+        if judged.verdict.kind == "rebuild":
+            more += [word for path in wal_dirs for word in ("--wal-dir", str(path))]
+            leads_on = following.typed("rebuild", *map(str, dirs), *options.again(where), *more, "-o", "rebuilt.db")
+        elif judged.verdict.start:
+            leads_on = "requorum recover --hosts A,B,C   # where these dirs come from"
     else:
         with hosts.opened(where, powered_off) as world:
-            surveyed = operation.survey_hosts(world, snapshots, powered_off, in_full=verify)
-    judged = operation.judged(surveyed, seen_revision)
-    if output in ("json", "yaml"):
-        render.data(judged, output)
+            judged = operation.judged(
+                operation.survey_hosts(world, snapshots, powered_off, in_full=verify), seen_revision
+            )
+        following.remember(judged.survey, judged.verdict)
+        if not options.for_programs(output):
+            from requorum.operations import plan
+
+            needs = plan.obstacle(world, judged, powered_off)
+            leads_on = following.on_hosts(judged.survey, judged.verdict, options.again(where, powered_off), more)
+    if options.for_programs(output):
+        render.data(judged, output, [source.id for source in judged.verdict.sources])
     else:
-        named = options.again(
-            where, snapshots=snapshots, powered_off=() if dirs else powered_off, seen_revision=seen_revision
-        )
-        named += [word for path in wal_dirs for word in ("--wal-dir", str(path))]
-        following = "" if saved else _following(judged.verdict, named, dirs)
         wide = output == "wide"
         render.survey_and_verdict(
-            judged.survey, judged.verdict, wide=wide, explain=explain or wide, following=following
+            judged.survey, judged.verdict, wide=wide, explain=explain or wide, following=leads_on, needs=needs
         )
-
-
-def _following(verdict: Verdict, named: Sequence[str], dirs: Sequence[Path]) -> str:
-    """The command that leads on; empty where the verdict's own words say what to do."""
-    if dirs:
-        words = [*map(str, dirs), *named, "-o", "rebuilt.db"]
-        return shlex.join(["requorum", "rebuild", *words]) if verdict.kind == REBUILD else ""
-    if verdict.kind in (START_AS_IS, REBUILD):
-        return shlex.join(["requorum", "recover", *named])
-    if verdict.kind == UNDECIDED and verdict.sources and verdict.rule not in "BCF":
-        return f"{shlex.join(['requorum', 'recover', *named, '--source'])} ID   (once you know which of those below to keep)"
-    return ""

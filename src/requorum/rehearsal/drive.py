@@ -35,7 +35,8 @@ class Driver:
         return [sys.executable, "-m", "requorum.cli.main", *words]
 
     def _env(self) -> dict[str, str]:
-        return {**os.environ, "REQUORUM_STATE_DIR": str(self.state), "NO_COLOR": "1"}
+        path = os.pathsep.join(filter(None, sys.path))  # out of the single file, no Python finds requorum by itself
+        return {**os.environ, "PYTHONPATH": path, "REQUORUM_STATE_DIR": str(self.state), "NO_COLOR": "1"}
 
     def json(self, *words: str, codes: Sequence[int] = (0,)) -> dict[str, Any]:
         """Run a command with ``-o json``; returns its answer. Raises WrongEnd for another exit code."""

@@ -1,0 +1,59 @@
+"""The command that leads on from a verdict."""
+
+import shlex
+from collections.abc import Sequence
+
+from requorum import state
+from requorum.deployments import kinds
+from requorum.procedures import ahead, gates
+from requorum.proof import advice
+from requorum.survey.evidence import Survey, Unknown
+from requorum.verdict import living, values
+from requorum.verdict.values import Verdict
+
+
+def typed(*words: str) -> str:
+    """A command of requorum's, for a shell."""
+    return shlex.join(["requorum", *words])
+
+
+def on_hosts(survey: Survey, verdict: Verdict, where: Sequence[str], more: Sequence[str] = ()) -> str:
+    """``where`` are the options that name the hosts, ``more`` those that only a recovery takes."""
+    if verdict.kind in (values.START_AS_IS, values.REBUILD):
+        return typed("recover", *where, *more)
+    if verdict.kind == values.NOTHING:
+        return f"{typed('recover', *where, *more)} --snapshot FILE   # your newest backup"
+    if can_choose(survey, verdict):
+        return f"{typed('recover', *where, *more)} --source ID   # once you know which to keep"
+    if broken := advice.to_replace(survey, verdict):
+        return typed("member", "replace", broken[0], *where)
+    if not gates.living(survey):
+        return f"{typed('survey', '--verify', *where, *more)}   # once what is named below is put right"
+    return next(iter(starts(survey, verdict)), typed("check", *where))
+
+
+def starts(survey: Survey, verdict: Verdict) -> list[str]:
+    """What starts each member that the verdict says is merely stopped."""
+    return [
+        f"{kinds.by_hand(member.deployment).start(member.deployment)[-1]}   # on {member.host}"
+        for member in survey.members
+        if living.to_start(member.name) in verdict.summary
+        and not isinstance(member.deployment, Unknown)
+        and not (member.deployment.fenced_by or ahead.why(survey, member))
+    ]
+
+
+def can_choose(survey: Survey, verdict: Verdict) -> bool:
+    """Whether naming a source settles what is undecided: not while something serves."""
+    return verdict.kind == values.UNDECIDED and bool(verdict.sources) and not gates.living(survey)
+
+
+def remember(survey: Survey, verdict: Verdict) -> None:
+    """Let the shell complete what the next command may name."""
+    state.remember(
+        {
+            "hosts": [host.name for host in survey.hosts],
+            "members": [member.name for member in survey.members],
+            "sources": [source.id for source in verdict.sources],
+        }
+    )

@@ -1,0 +1,37 @@
+"""``requorum harden``: the mend for a warning of ``requorum check``."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+import click
+
+from requorum import errors
+from requorum.cli import consent, options
+
+if TYPE_CHECKING:
+    from requorum.operations.hosts import Where
+
+
+@click.command()
+@options.where
+@click.option("--restart", is_flag=True, help="Change static pods too: kubelet restarts them, one at a time.")
+@consent.options
+def harden(where: Where, restart: bool, yes: bool, confirm: str) -> int:
+    """Set initial-cluster-state to existing on every member of a healthy cluster, one after the other.
+
+    A member whose data dir is ever wiped, or not mounted, then cannot found an empty cluster. Units, containers and plain
+    processes need no restart for that. Exits with 3 if static pods were left as they are.
+    """
+    from requorum.cli import screen
+    from requorum.operations import harden as operation
+    from requorum.operations import hosts
+
+    done = []
+    with hosts.opened(where) as world:
+        for row in operation.harden(world, consent.operator(yes, confirm), restart=restart):
+            screen.console().print(f"{row.host}: {row.what}")
+            done.append(row.ok)
+    if not done:
+        screen.say("nothing to do: initial-cluster-state is existing on every member")
+    return errors.DONE if all(done) else errors.DONE_WITH_WARNINGS

@@ -1,0 +1,81 @@
+"""The page to print: what an operator needs when everything is down. It names keys by their paths, and holds none."""
+
+import re
+from collections.abc import Iterator, Sequence
+
+from markdown_it import MarkdownIt
+
+from requorum import __version__
+from requorum.cli import following, screen
+from requorum.cli.render_check import READY
+from requorum.reports.ready import Ready
+from requorum.verdict.brief import duration
+
+_HEAD = """<!doctype html>
+<html lang="en">
+<meta charset="utf-8">
+<title>If etcd is down</title>
+<style>
+body { font: 11pt/1.4 sans-serif; max-width: 52em; margin: 2em auto; padding: 0 1em }
+pre { font-size: 9pt; white-space: pre-wrap; overflow-wrap: anywhere; border-left: 3px solid #999; padding-left: 1em }
+table { border-collapse: collapse; width: 100%; margin-bottom: 1em }
+th, td { text-align: left; padding: .1em 1em .1em 0; border-bottom: 1px solid #ccc; overflow-wrap: anywhere }
+td:first-child { width: 12em }
+pre, table { break-inside: avoid }
+h2, h3 { break-after: avoid }
+</style>
+"""
+
+
+def markdown(report: Ready, where: Sequence[str]) -> str:
+    """``where`` are the options that name the hosts."""
+    return "\n\n".join(filter(None, _blocks(report, where))) + "\n"
+
+
+def html(text: str) -> str:
+    """The same as one file that loads nothing."""
+    return f"{_HEAD}{MarkdownIt('js-default').render(text)}</html>\n"
+
+
+def _blocks(report: Ready, where: Sequence[str]) -> Iterator[str]:
+    yield f"# If etcd is down: {_plain(report.cluster)}"
+    yield f"Checked on {report.at[:10]} by {_plain(report.by)} with requorum {__version__}: **{READY[report.state]}**."
+    items = [f"A recovery takes about {duration(report.seconds)}."] if report.seconds else []
+    items += [f"Loss {disaster}: {loss}." for disaster, loss in report.losses.items()]
+    items += [f"{finding.level}: {finding.subject}: {finding.text}" for finding in report.findings]
+    yield "\n".join(f"- {_plain(item)}" for item in items)
+    yield "## What to type"
+    yield "Delete nothing, copy no data dir over another, and do not start etcd with `--force-new-cluster`."
+    yield _code(
+        f"{following.typed('on-call', *where)}  # one question at a time; or, step by step:",
+        f"{following.typed('survey', *where)}  # only reads",
+        f"{following.typed('recover', *where)}  # asks before it stops or moves anything",
+        f"{following.typed('runs', *where)}  # was one interrupted? then: resume RUN, or rollback RUN",
+        following.typed("check", *where),
+    )
+    yield "## Hosts"
+    for host in report.hosts:
+        rows = [f"| {name} | {_plain(text)} |" for name, text in host.facts.items()]
+        yield "\n".join([f"| {_plain(host.name)} | |", "|---|---|", *rows])
+    yield "## By hand, without requorum"
+    if not report.runbook:
+        yield "Not every member is known. Put that right, and print this page again."
+        return
+    yield (
+        "Only if quorum is lost for good. This restores a db without its log, and so **loses the last writes**, which requorum "
+        "would keep. Type as root, and finish each step on every host before the next. It can be used once, and only while the "
+        "members are those above."
+    )
+    for number, section in enumerate(report.runbook, 1):
+        yield f"### {number}. {section.title}"
+        for lines in dict.fromkeys(section.commands.values()):
+            yield _code(f"# on {', '.join(host for host, own in section.commands.items() if own == lines)}", *lines)
+
+
+def _plain(text: str) -> str:
+    """What hosts have said, such that it is no markup."""
+    return re.sub(r"[\\`*_\[\]<>|&~]", r"\\\g<0>", screen.printable(text))
+
+
+def _code(*lines: str) -> str:
+    return "\n".join(f"    {screen.printable(line)}" for line in lines)

@@ -1,0 +1,53 @@
+"""What a check found, for people."""
+
+from collections.abc import Sequence
+
+from requorum.cli import render, screen
+from requorum.inventory.inventory import Accepted
+from requorum.operations.check import Checked
+from requorum.reports.ready import Ready
+from requorum.verdict.brief import ago, duration
+from requorum.verdict.values import Finding
+
+_COLOURS = {"ok": "green", "warning": "yellow", "critical": "bold red"}
+READY = {"ok": "ready", "warning": "ready, with warnings", "critical": "not ready"}
+
+
+def checked(found: Checked, *, wide: bool) -> None:
+    """The members, the findings, and one word at the end."""
+    out, report = screen.console(), found.report
+    if found.proof:
+        render.rows(found.proof, wide=wide)
+        out.print(f"at revision {report.revision} every member has hash {report.hash}")
+    _findings(report.findings, report.accepted)
+    if report.ready_at:
+        when = f"{report.ready_at[:10]}, {ago(report.ready_at, found.judged.survey.at)}"
+        out.print(f"check --ready was last done on {when}: {READY[report.ready_state]}")
+    else:
+        out.print("check --ready was never done on this machine")
+    told = report.summary in {f"{finding.subject}: {finding.text}" for finding in report.findings}
+    out.print(screen.styled((report.state, _COLOURS[report.state]), "" if told else f": {report.summary}"))
+
+
+def ready(report: Ready) -> None:
+    """The answer first, then what passed on each host, then what did not."""
+    out = screen.console()
+    out.print(screen.styled(f"{report.cluster}: ", (READY[report.state], _COLOURS[report.state])))
+    if report.seconds:
+        out.item("  time: ", f"about {duration(report.seconds)} for a recovery (an estimate, by the size of the data)")
+    for disaster, loss in report.losses.items():
+        out.item("  loss: ", f"{disaster}: {loss}")
+    made = render.table("host", "passed")
+    for host in report.hosts:
+        made.add_row(host.name, ", ".join(host.passed) or "-")
+    out.print("", made, "")
+    _findings(report.findings, report.accepted)
+    out.print("a page to print: the same with -o html")
+
+
+def _findings(findings: Sequence[Finding], accepted: Sequence[Accepted]) -> None:
+    render.findings(findings, named=True)
+    if any(finding.name and finding.level == "warning" for finding in findings):
+        screen.console().print("to live with a warning, accept its [name]: requorum help inventory")
+    for one in accepted:
+        screen.console().print(f"accepted on {one.date}: {one.name} ({one.reason})")

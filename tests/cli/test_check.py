@@ -1,0 +1,87 @@
+"""Before the day: warnings that can be mended or accepted, readiness, and what Prometheus is told."""
+
+import json
+import re
+import subprocess
+from pathlib import Path
+
+from lab import promtool
+from lab.programs import run
+
+from .clusters import Cluster
+from .process import Requorum
+
+CONTRIB = Path(__file__).parents[2] / "contrib/prometheus"
+
+
+def test_no_warning_stands_forever(requorum: Requorum, three: Cluster) -> None:
+    """It is said once; it is accepted with a date and a reason, or mended with no restart, and only while all serve."""
+    where, inventory, configs = ("-i", three.inventory), three.inventory.read_text(), three.configs()
+    requorum("harden", *where, *three.yes, code=4)
+    three.start()
+    for member in three.members:
+        for cut in member.data_dir.glob("member/wal/*.broken"):
+            cut.unlink()
+    three.inventory.write_text(f"{inventory}accepted:\n  initial-cluster-state: {{date: 2026-01-02}}\n")
+    said = requorum("check", *where, code=3)
+    assert said.out.count("requorum harden sets it to existing [initial-cluster-state]") == 1
+    assert "needs a reason" in said.err
+    three.inventory.write_text(three.inventory.read_text().replace("02}", "02, reason: a test bed}"))
+    assert "accepted on 2026-01-02: initial-cluster-state (a test bed)" in requorum("check", *where, code=0).out
+    three.inventory.write_text(inventory)
+    requorum("harden", *where, code=4)
+    requorum("harden", *where, *three.yes, code=0)
+    assert three.configs() == {
+        name: (text.replace(": new", ": existing"), mode) for name, (text, mode) in configs.items()
+    }
+    assert all(process.poll() is None for process in three.running)
+    assert not list(three.root.glob("m*/*requorum*"))
+    requorum("check", *where, code=0)
+    three.inventory.write_text(f"{inventory}snapshots: [saved.db]\n")  # it lies on the members' own machine
+    assert "with every disk gone: everything" in requorum("check", "--ready", *where, code=0).out
+
+
+def test_ready_without_etcd(requorum: Requorum, three: Cluster) -> None:
+    """etcd is down. A voter that the inventory lacks is a danger, which cannot be accepted; what hosts say is no markup."""
+    where, before = ("-i", three.inventory), three.disks()
+    assert "as it stands: no restore is needed" in requorum("check", "--ready", *where, code=0).out
+    requorum("check", "--ready", "--hosts", "a.invalid", "--powered-off", "a.invalid", code=1, answers=True)
+    three.replace_in_config(three.first, "name: m1", "name: <script>m1")
+    two = three.inventory.read_text().partition("  m3:")[0]
+    three.inventory.write_text(f"{two}accepted:\n  members: {{date: 2026-01-02, reason: no}}\n")
+    page = requorum("check", "--ready", *where, "-o", "html", code=1, answers=True).out
+    assert "no host for m3" in page
+    assert "&lt;script&gt;m1" in page
+    assert "<script" not in page
+    assert re.search("--ready was last done on .* ago: not ready", requorum("check", *where, code=1, answers=True).out)
+    assert three.disks() == before
+
+
+def test_prometheus(requorum: Requorum, one: Cluster, tmp_path: Path) -> None:
+    """promtool takes the metrics, the rules and the dashboard's queries; with the file of a dead cluster an alert fires."""
+    tool, path = promtool.fetched(), tmp_path / "etcd.prom"
+    requorum("check", "-i", tmp_path / "none", "--textfile", path, code=2)
+    assert 'requorum_check_state{etcd_cluster=""} 3' in path.read_text()
+    requorum("check", "-i", one.inventory, "--textfile", path, code=1, answers=True)
+    metrics = path.read_text()
+    subprocess.run([tool, "check", "metrics"], input=metrics, text=True, check=True)
+    for file in CONTRIB.iterdir():
+        assert set(re.findall(r"requorum_\w+", file.read_text())) <= set(re.findall(r"requorum_\w+", metrics))
+    panels = json.loads((CONTRIB / "dashboard.json").read_text())["panels"]
+    queries = [{"record": f"panel{panel['id']}", "expr": panel["targets"][0]["expr"]} for panel in panels]
+    (tmp_path / "panels.yaml").write_text(json.dumps({"groups": [{"name": "panels", "rules": queries}]}))
+    run([tool, "check", "rules", CONTRIB / "alerts.yaml", tmp_path / "panels.yaml"])
+    samples = [line.rpartition(" ") for line in metrics.splitlines() if not line.startswith("#")]
+    case = {
+        "interval": "1m",
+        "input_series": [{"series": name, "values": f"{float(value):f}+0x30"} for name, _, value in samples],
+        "promql_expr_test": [
+            {
+                "expr": 'count by (alertname) (ALERTS{alertstate="firing"})',
+                "eval_time": "20m",
+                "exp_samples": [{"labels": '{alertname="EtcdCheckCritical"}', "value": 1}],
+            }
+        ],
+    }
+    (tmp_path / "case.yaml").write_text(json.dumps({"rule_files": [str(CONTRIB / "alerts.yaml")], "tests": [case]}))
+    run([tool, "test", "rules", tmp_path / "case.yaml"])

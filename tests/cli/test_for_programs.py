@@ -1,0 +1,86 @@
+"""What scripts, shells and auditors read: parts of an answer, a log of JSON, completions, and the record of a run."""
+
+import hashlib
+import json
+import os
+import subprocess
+
+import pytest
+
+from lab import rootfs
+
+from . import clusters
+from .clusters import Cluster
+from .process import Requorum, argv
+
+
+def test_a_scripted_recovery_and_its_record(requorum: Requorum, one: Cluster) -> None:
+    """Every line of the log is JSON, and the record outlasts rollback and cleanup."""
+    clusters.spoil_log(one.first)
+    where = ("-i", one.inventory)
+    said = requorum(
+        "survey", *where, "-o", r'jsonpath={.verdict.kind}:{.survey.members[?(@.name=="m1")].reachable}{"\n"}', code=0
+    )
+    assert said.out == "rebuild:true\n"
+    requorum("recover", *where, *one.yes, "-o", "jsonpath={range .rows[*]}", code=2)
+    done = requorum("--log-json", "recover", *where, *one.yes, "-o", "name", "-v", code=0)
+    run, events = requorum.run_name(), [json.loads(line) for line in done.err.splitlines()]
+    assert done.out == f"{run}\n"
+    assert {event["event"] for event in events} == {"phase", "step", "call"}
+    assert any(event.get("host") == "m1" and "etcdutl snapshot restore" in event["message"] for event in events)
+    digest = hashlib.sha256((requorum.state / "runs" / run / "plan.json").read_bytes()).hexdigest()
+    requorum.more = {"SUDO_USER": "second-shift"}
+    one.call("/v3/kv/put", key="YQ==")
+    requorum("rollback", run, *one.yes, "--discard-writes", 1000, code=0)
+    requorum("cleanup", run, *one.yes, code=0)
+    (row,) = json.loads(requorum("runs", "-o", "json", code=0).out)["runs"]
+    assert (row["state"], row["verdict"], row["loss"], row["plan_sha256"]) == (
+        "rolled back",
+        "rebuild",
+        "no write lost",
+        digest,
+    )
+    assert row["by"][1:] == [row["cleaned_by"]] == [f"second-shift@{os.uname().nodename}"]
+    assert row["began"] < row["last_sign"] < row["cleaned_up"]
+    assert row["seconds"] > 0
+    assert row["set_aside_writes"] > 0
+    assert digest in requorum("runs", run, code=0).out
+    assert "cleaned up" in json.loads(requorum("resume", run, "--log-json", code=2, answers=True).err)["message"]
+
+
+@pytest.mark.parametrize(("command", "code"), [("plan", 0), ("check", 1), ("recover", 0)])
+def test_a_reader_that_leaves(requorum: Requorum, one: Cluster, command: str, code: int) -> None:
+    """``2>&1 | head`` stops no run, and the exit code is the command's own."""
+    reading, writing = os.pipe()
+    os.close(reading)
+    words = argv(command, "-i", one.inventory, *(one.yes if command == "recover" else ()))
+    with open(writing, "wb") as pipe:
+        assert subprocess.run(words, stdout=pipe, stderr=pipe, env=requorum.env, check=False).returncode == code
+
+
+ASK = {
+    "bash": 'eval "$(requorum completion bash)"; COMP_WORDS=($LINE); COMP_CWORD=$((${#COMP_WORDS[@]} - 1)); '
+    "_requorum_completion requorum; eval \"printf '%s\\n' ${COMPREPLY[*]}\"",
+    "zsh": 'compdef() { :; }; compadd() { print -rl -- $completions; }; eval "$(requorum completion zsh)"; '
+    "words=(${=LINE}); CURRENT=$#words; _requorum_completion",
+    "fish": "requorum completion fish | source; complete --do-complete $LINE",
+}
+
+
+@pytest.mark.rotates(of=3)
+@pytest.mark.parametrize("shell", ASK)
+def test_completion(requorum: Requorum, one: Cluster, shell: str) -> None:
+    """Runs, hosts, members and sources, in each real shell; the hosts of this inventory do not exist."""
+    rootfs.install_programs({shell: shell})
+    sources = requorum("survey", "-i", one.inventory, "-o", "name", code=0).out.splitlines()
+    (requorum.state / "runs/20260101-000000-abcd").mkdir(parents=True)
+    (one.root / "hosts.ini").write_text("[etcd]\nfar[1:2].invalid\n")
+    for line, offered in {
+        "rollback 2026": ["20260101-000000-abcd"],
+        "member replace m": ["m1"],
+        "recover --source m": sorted(sources),
+        f"survey -i {one.root}/hosts.ini --powered-off f": ["far1.invalid", "far2.invalid"],
+    }.items():
+        env = requorum.env | {"LINE": f"requorum {line}"}
+        done = subprocess.run([shell, "-c", ASK[shell]], env=env, capture_output=True, text=True, check=False)
+        assert done.stdout.splitlines() == offered, done.stderr

@@ -1,0 +1,89 @@
+"""Somebody who has never seen requorum, on a real terminal."""
+
+import shutil
+
+import pytest
+
+from lab.programs import run
+from requorum.rehearsal import cluster
+
+from . import clusters
+from .clusters import Cluster
+from .process import Requorum
+from .terminal import dialogue
+
+pytestmark = pytest.mark.rotates(of=3, together=True)
+
+
+def consent(name: str) -> list[tuple[str, str]]:
+    """The answers that a recovery wants."""
+    return [("Stop it now?", "y"), ("to go on", name)]
+
+
+def test_from_nothing_to_the_proof(requorum: Requorum, one: Cluster) -> None:
+    """A wrong path is asked about again; each answer shows its command."""
+    clusters.spoil_log(one.first)
+    asked = [("Inventory or hosts", "/no/such.yaml"), ("Inventory or hosts", str(one.inventory)), ("Recover the", "y")]
+    code, shown = dialogue(requorum, ["--on-call"], *asked, *consent(one.confirm))
+    assert code == 0, shown
+    typed = [line for line in shown.splitlines() if line.startswith("$ ")]
+    assert typed == [f"$ requorum {words} -i {one.inventory}" for words in ("survey --verify", "recover", "check")]
+    assert one.revision() > 100
+
+
+def test_a_host_that_does_not_answer(requorum: Requorum, three: Cluster) -> None:
+    """Enter alone changes nothing, and neither does a call without a terminal; only the operator says that it is off."""
+    three.inventory.write_text(f"{three.inventory.read_text()}    address: 127.0.0.1\n    port: 1\n")
+    words, before = ["on-call", "-i", three.inventory], (three.disks(), three.configs())
+    requorum(*words, code=4)
+    code, shown = dialogue(requorum, words, ("certainly powered off", ""))
+    assert (code, (three.disks(), three.configs())) == (4, before)
+    assert "m3: not reached: ssh" in shown
+    assert "no db" not in shown
+    code, shown = dialogue(
+        requorum, words, ("certainly powered off", "y"), ("Recover the", "y"), *consent(three.confirm)
+    )
+    assert code == 3, shown
+    assert three.revision() > 100
+
+
+def test_only_a_backup(requorum: Requorum, one: Cluster) -> None:
+    """It is asked for."""
+    shutil.rmtree(one.data)
+    asked = [("newest backup", "/no/such.db"), ("newest backup", str(one.saved)), ("Recover the", "y")]
+    code, shown = dialogue(requorum, ["on-call", "-i", one.inventory], *asked, *consent("solo-00000000"))
+    assert code == 3, shown
+    assert one.revision() > 100
+
+
+def test_a_run_that_was_left(requorum: Requorum, one: Cluster) -> None:
+    """No second one is begun, although the data dir is empty just now."""
+    clusters.spoil_log(one.first)
+    requorum.killed_at("done", "set-aside", 1, "recover", "-i", one.inventory, *one.yes)
+    code, shown = dialogue(requorum, ["on-call", "-i", one.inventory], ("Go on with it?", "y"))
+    assert code == 0, shown
+    assert f"$ requorum resume {requorum.run_name()}" in shown
+
+
+def test_quorum_holds(requorum: Requorum, three: Cluster) -> None:
+    """What is offered is the replacement, never a recovery."""
+    broken = clusters.lowest(three)
+    clusters.spoil_log(broken)
+    three.running += cluster.start([member for member in three.members if member != broken], three.etcd_dir)
+    code, shown = dialogue(
+        requorum, ["on-call", "-i", three.inventory], ("Replace it?", "y"), ("to go on", three.confirm)
+    )
+    assert code == 3, shown  # the others still say that the cluster is new
+    assert f"$ requorum member replace {broken.name}" in shown
+
+
+def test_only_the_operator_chooses(requorum: Requorum, three: Cluster) -> None:
+    """Each disk was restored as a cluster of its own: no source is taken without its number."""
+    for member in three.members:
+        shutil.rmtree(member.data_dir)
+        run([three.etcd_dir / "etcdutl", "snapshot", "restore", three.saved, "--data-dir", member.data_dir])
+    words, before = ["on-call", "-i", three.inventory], three.configs()
+    assert dialogue(requorum, words, ("newest backup", ""), ("The number", ""))[0] == 4
+    code, shown = dialogue(requorum, words, ("newest backup", ""), ("The number", "2"), ("Stop it now?", "n"))
+    assert (code, three.configs()) == (4, before)
+    assert "--source 'm2: bare db'" in shown

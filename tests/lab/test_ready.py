@@ -1,0 +1,75 @@
+"""``check --ready`` and ``harden`` on real hosts; and the printed page, typed line by line."""
+
+import shutil
+import time
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from . import wrecks
+from .world import World
+
+pytestmark = [pytest.mark.etcd, pytest.mark.timeout(1200), pytest.mark.rotates(of=8, together=True)]
+
+
+def ready(world: World, *codes: int) -> dict[str, Any]:
+    """The report."""
+    return world.end(world.start("check", "--ready", "-o", "json"), codes=codes, judged=True).answer
+
+
+def found(report: dict[str, Any]) -> set[tuple[str, str]]:
+    """Where, and what."""
+    return {(finding["subject"], finding["name"]) for finding in report["findings"]}
+
+
+def test_what_is_missing_is_named(up: Callable[..., World]) -> None:
+    """Something else on each host."""
+    world = up(no_python=("node1",))
+    world.lab.ssh("node2", "mount --bind /dev/null $(command -v etcdutl)")
+    world.lab.cut("node3")
+    report = ready(world, 1)
+    assert found(report) == {("node1", "python"), ("node2", "programs"), ("node3", "ssh")}
+    assert {"ssh", "host key", "root", "room", "certificates"} <= set(report["hosts"][1]["passed"])
+
+
+@pytest.mark.parametrize("engine", ["", "podman"])
+def test_harden_restarts_nothing(up: Callable[..., World], engine: str) -> None:
+    """A unit, and a container under one."""
+    world = up(engine=engine)
+    pid = world.lab.ssh("node2", "sed -i s/STATE=existing/STATE=new/ /etc/etcd.env; pgrep -x etcd")
+    assert "node2: initial-cluster-state is existing now" in world.requorum("harden", *world.yes).out
+    world.configured("node2")
+    assert world.lab.ssh("node2", "pgrep -x etcd") == pid
+
+
+@pytest.mark.parametrize("pods", [False, True], ids=["units", "static pods"])
+def test_the_page_brings_the_cluster_back(up: Callable[..., World], pods: bool) -> None:
+    """Without requorum. kubeadm's first host says new, and is restarted for that only when the operator allows it."""
+    world = up(kubeadm=pods)
+    if pods:
+        world.requorum("harden", *world.yes, codes=(3,))
+        world.requorum("harden", "--restart", *world.yes)
+        world.configured("node1")
+    with world.writing(100):
+        report = ready(world, 0, 3)
+    assert {name for _, name in found(report)} <= {"image-gc"}  # that goes by this machine's own disk
+    time.sleep(1)  # the page restores a db alone
+    world.lab.cut()
+    for disk in world.disks.values():
+        wrecks.flip_below(disk)
+    world.lab.boot()
+    for section in report["runbook"]:
+        for host, lines in section["commands"].items():
+            for line in lines:
+                if line.startswith("sha256sum"):
+                    shutil.copy(world.disk("node2").db, Path(f"{world.lab.host(host).root}{line.split()[1]}"))
+                world.lab.ssh(
+                    host, line, check=any(word in line for word in ("etcdutl", "etcdctl", "swapped")), timeout=120
+                )
+    world.running(*world.disks)
+    world.audited()
+    if pods:
+        world.lab.ssh("node3", "ctr -n k8s.io images remove $(ctr -n k8s.io images list -q | grep kube-scheduler:)")
+        assert ("node3", "images") in found(ready(world, 1))
