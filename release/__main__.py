@@ -1,0 +1,85 @@
+"""``./dev build``."""
+
+import hashlib
+import json
+import shutil
+import sys
+import tempfile
+from pathlib import Path
+
+import click
+
+from lab.programs import LabError
+from release import common, image, onefile, packages, runtime
+from requorum import __version__
+
+PARTS = ("pyz", "deb", "rpm", "image", "sbom")
+
+
+@click.command(context_settings={"help_option_names": ["-h", "--help"]})
+@click.argument("parts", nargs=-1, type=click.Choice(["wheel", *PARTS]))
+@click.option(
+    "--out", type=click.Path(file_okay=False, resolve_path=True, path_type=Path), default="dist", show_default=True
+)
+@click.option("--key", type=click.Path(exists=True, resolve_path=True), help="An ssh key that signs SHA256SUMS.")
+def main(parts: tuple[str, ...], out: Path, key: str | None) -> None:
+    """Build everything, or the parts named. Wheel, sdist and SHA256SUMS are always made."""
+    try:
+        with tempfile.TemporaryDirectory(prefix="requorum-build-") as work:
+            made = Path(work, "made")
+            _build(parts or PARTS, Path(work), made)
+            sums = (
+                f"{hashlib.sha256(path.read_bytes()).hexdigest()}  {path.name}\n" for path in sorted(made.iterdir())
+            )
+            (made / "SHA256SUMS").write_text("".join(sums))
+            if key:
+                common.tool("ssh-keygen", "-Y", "sign", "-n", "file", "-f", key, made / "SHA256SUMS")
+            out.mkdir(parents=True, exist_ok=True)
+            (out / "SHA256SUMS.sig").unlink(missing_ok=True)  # of the sums before
+            for path in sorted(made.iterdir()):
+                click.echo(f"{path.stat().st_size / 1e6:6.1f} MB  {out.name}/{path.name}")
+                shutil.move(path, out / path.name)
+    except (LabError, OSError) as err:
+        raise click.ClickException("; ".join(filter(None, [str(err), getattr(err, "hint", "")]))) from err
+
+
+def _build(parts: tuple[str, ...], work: Path, made: Path) -> None:
+    click.echo("building wheel and sdist", err=True)
+    common.tool(sys.executable, "-m", "hatchling", "build", "--directory", made)
+    (wheel,), tree, name = made.glob("*.whl"), work / "tree", f"requorum-{__version__}"
+    for part in (part for part in PARTS if part in parts):
+        click.echo(f"building {part}", err=True)
+        if part == "pyz":
+            onefile.build(wheel, work, made / f"{name}.pyz")
+            continue
+        if not tree.exists():
+            packages.lay_out(wheel, tree)
+        if part == "image":
+            image.build(tree, __version__, made / f"{name}.oci.tar")
+        elif part == "sbom":
+            (made / f"{name}.cdx.json").write_text(_sbom(tree))
+        else:
+            packages.pack(tree, part, __version__, made)
+
+
+def _sbom(tree: Path) -> str:
+    """What the deb and the rpm hold. CycloneDX's tool sees what Python imports; what Python is made of is added."""
+    words = ("environment", "--output-reproducible", "--pyproject", "pyproject.toml")
+    bom = json.loads(common.tool("cyclonedx-py", *words, packages.python_in(tree)))
+    bom["metadata"]["component"]["version"] = __version__
+    bom["components"] += [
+        {
+            "type": "library",
+            "name": part["name"],
+            "version": part["version"],
+            "purl": "pkg:conda/{name}@{version}?build={build}&channel=conda-forge&subdir=linux-64".format(**part),
+            "licenses": [{"expression": part["license"]}],
+            "hashes": [{"alg": "SHA-256", "content": part["sha256"]}],
+        }
+        for part in runtime.parts()
+    ]
+    return json.dumps(bom, indent=1) + "\n"
+
+
+if __name__ == "__main__":
+    main(prog_name="./dev build")

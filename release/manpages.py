@@ -1,0 +1,68 @@
+"""Man pages from click's own objects: one for each command, and one for each topic of ``requorum help``."""
+
+import inspect
+import time
+from collections.abc import Iterable, Iterator
+
+import click
+
+from release import common
+from requorum import __version__
+from requorum.cli import topics
+from requorum.cli.commands import COMMANDS, cli
+
+
+def pages() -> Iterator[tuple[str, str]]:
+    """Each page's file name, and its roff."""
+    root = click.Context(cli, info_name="requorum", help_option_names=["-h", "--help"])
+    more = []
+    for purpose, group in COMMANDS.items():
+        more += [
+            f'.SS "{purpose}"',
+            *_list((f"requorum-{typed.replace(' ', '-')}(1)", does) for typed, (_, does) in group.items()),
+        ]
+        for typed, (_, does) in group.items():
+            yield _command(_context(root, typed), does, [])
+    more += [".SH TOPICS", *_list((f"requorum-{name}(7)", about) for name, about in topics.TOPICS.items())]
+    yield _command(root, common.SUMMARY, [".SH COMMANDS", *more])
+    for name, about in topics.TOPICS.items():
+        yield _page(f"requorum-{name}", 7, about, [".SH DESCRIPTION", ".nf", ".in 0", _roff(topics.text(name)), ".fi"])
+
+
+def _context(context: click.Context, typed: str) -> click.Context:
+    for word in typed.split():
+        assert isinstance(context.command, click.Group)
+        command = context.command.get_command(context, word)
+        assert command is not None
+        context = click.Context(command, parent=context, info_name=word)
+    return context
+
+
+def _command(context: click.Context, summary: str, more: list[str]) -> tuple[str, str]:
+    command = context.command
+    lines = [".SH SYNOPSIS", f".B {context.command_path}", _roff(" ".join(command.collect_usage_pieces(context)))]
+    paragraphs = [
+        f".nf\n{_roff(text[2:])}\n.fi" if text.startswith("\b") else _roff(text)
+        for text in inspect.cleandoc(command.help or "").split("\n\n")
+    ]
+    options = (
+        param.get_help_record(context) for param in command.get_params(context) if isinstance(param, click.Option)
+    )
+    lines += [".SH DESCRIPTION", "\n.PP\n".join(paragraphs), ".SH OPTIONS", *_list(filter(None, options)), *more]
+    return _page(context.command_path.replace(" ", "-"), 1, summary, lines)
+
+
+def _page(name: str, section: int, summary: str, body: list[str]) -> tuple[str, str]:
+    date = time.strftime("%Y-%m-%d", time.gmtime(common.epoch()))
+    head = [f'.TH {name.upper()} {section} {date} "requorum {__version__}"', ".nh", ".ad l", ".SH NAME"]
+    end = ['.SH "SEE ALSO"', _roff("requorum(1), requorum-safety(7), requorum-exit-codes(7)"), ""]
+    return f"{name}.{section}", "\n".join([*head, f"{name} \\- {_roff(summary)}", *body, *end])
+
+
+def _list(rows: Iterable[tuple[str, str]]) -> list[str]:
+    return [f".TP\n\\fB{_roff(term)}\\fR\n{_roff(text)}" for term, text in rows]
+
+
+def _roff(text: str) -> str:
+    plain = text.replace("\\", r"\e").replace("-", r"\-").replace("'", r"\(aq").replace("`", r"\(ga")
+    return "\n".join(rf"\&{line}" if line.startswith(".") else line for line in plain.split("\n"))

@@ -1,0 +1,77 @@
+"""The deb and the rpm: one tree with a Python of its own, packed by nfpm. They run no script, so they touch no state."""
+
+import gzip
+import json
+import shutil
+import zipfile
+from pathlib import Path
+
+from release import common, manpages, runtime
+from release.runtime import PREFIX
+
+_OWN = (PREFIX, "/usr/share/doc/requorum", "/usr/share/requorum")
+"""The folders that belong to the package; all others are shared."""
+_ZSH = "usr/share/zsh/vendor-completions/_requorum"
+_COMPLETIONS = {
+    "bash": "usr/share/bash-completion/completions/requorum",
+    "zsh": _ZSH,
+    "fish": "usr/share/fish/vendor_completions.d/requorum.fish",
+}
+_NEEDS = {
+    "deb": {"depends": [f"libc6 (>= {common.GLIBC})"], "recommends": ["openssh-client"]},
+    "rpm": {"depends": [f"glibc >= {common.GLIBC}"], "recommends": ["openssh-clients"]},
+}
+
+
+def python_in(tree: Path) -> Path:
+    """The interpreter of a tree that was laid out."""
+    return Path(f"{tree}{PREFIX}/bin/python3")
+
+
+def lay_out(wheel: Path, tree: Path) -> None:
+    """Make everything as it will lie below ``/``."""
+    python, library = python_in(tree), Path(f"{tree}{PREFIX}/lib/python{runtime.VERSION}")
+    shutil.copytree(runtime.fetched(), f"{tree}{PREFIX}", symlinks=True)
+    common.install(library / "site-packages", runtime.VERSION, "x86_64")
+    with zipfile.ZipFile(wheel) as archive:
+        archive.extractall(library / "site-packages")
+    common.tool(python, "-m", "compileall", "-q", "--invalidation-mode=unchecked-hash", "-s", tree, "-p", "/", library)
+    files = {"usr/bin/requorum": f'#!/bin/sh\nexec {PREFIX}/bin/python3 -I -B -m requorum "$@"\n'.encode()}
+    for shell, place in _COMPLETIONS.items():
+        files[place] = common.tool(python, "-m", "requorum", "completion", shell).encode()
+    for name, text in manpages.pages():
+        files[f"usr/share/man/man{name[-1]}/{name}.gz"] = gzip.compress(text.encode(), mtime=0)
+    for path in (*common.ROOT.glob("[RS]E*.md"), common.ROOT / "CHANGELOG.md", *common.ROOT.glob("docs/**/*.*")):
+        files[f"usr/share/doc/requorum/{path.relative_to(common.ROOT)}"] = path.read_bytes()
+    files["usr/share/doc/requorum/copyright"] = (common.ROOT / "LICENSE").read_bytes()
+    for place, content in files.items():
+        (tree / place).parent.mkdir(parents=True, exist_ok=True)
+        (tree / place).write_bytes(content)
+    shutil.copytree(common.ROOT / "contrib", tree / "usr/share/requorum")
+    (tree / "usr/bin/requorum").chmod(0o755)
+    common.level(tree)
+
+
+def pack(tree: Path, kind: str, version: str, folder: Path) -> None:
+    """Write a ``deb`` or an ``rpm`` into a folder, under the name that is usual for it."""
+    contents = [{"src": f"{tree}{own}", "dst": own, "type": "tree"} for own in _OWN]
+    for path in sorted(tree.glob("usr/**/*")):
+        place = f"/{path.relative_to(tree)}"
+        if path.is_file() and not place.startswith(_OWN):
+            moved = kind == "rpm" and place == f"/{_ZSH}"
+            contents.append({"src": str(path), "dst": "/usr/share/zsh/site-functions/_requorum" if moved else place})
+    config = {
+        "name": "requorum",
+        "version": version,
+        "arch": "amd64",
+        "section": "admin",
+        "maintainer": "The requorum maintainers",
+        "description": common.SUMMARY,
+        "license": "Apache-2.0",
+        "contents": contents,
+        "rpm": {"buildhost": "localhost"},
+        **_NEEDS[kind],
+    }
+    path = tree.with_name(f"nfpm-{kind}.json")
+    path.write_text(json.dumps(config))
+    common.tool("nfpm", "package", "--config", path, "--packager", kind, "--target", folder)
