@@ -22,6 +22,8 @@ from . import clusters, originals
 from .clusters import Cluster
 from .process import Requorum, wait_until
 
+pytestmark = pytest.mark.rotates(of=2, together=True)
+
 Copies = Callable[[Cluster], Cluster]
 
 

@@ -13,6 +13,8 @@ from requorum.rehearsal import wreck
 from .clusters import Cluster
 from .process import Requorum
 
+pytestmark = pytest.mark.rotates(of=2, together=True)
+
 
 def _replace(path: Path, content: bytes) -> None:
     path.unlink()
@@ -60,7 +62,7 @@ def test_a_bad_file_of_a_member(requorum: Requorum, one: Cluster, tmp_path: Path
     BAD[kind](path)
     before = one.disks(), one.configs()
     output = " ".join(requorum("survey", one.data, code=0, seconds=15).out.split())
-    told = r"warning: data: (no (db|log)|nothing to read|(db|log) damaged)"
+    told = r"warning: data: (no (db|log)|db not read|(db|log) damaged)"
     if (place, kind) == ("wal", "truncated"):  # by chance between two records: then it is the db that tells
         told += r"|danger: data: must not start as it is: it would swallow writes"
     assert re.search(told, output), output

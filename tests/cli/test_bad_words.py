@@ -14,6 +14,8 @@ from .clusters import Cluster
 from .process import Requorum
 from .test_bad_disks import BAD
 
+pytestmark = pytest.mark.rotates(of=2, together=True)
+
 
 @pytest.mark.parametrize("kind", BAD)
 def test_a_bad_inventory(requorum: Requorum, tmp_path: Path, kind: str) -> None:
