@@ -5,10 +5,23 @@ from pathlib import Path
 
 import pytest
 
+from manual import disasters, errors, pages
+from requorum import __version__
+
 ROOT = Path(__file__).parents[2]
 
 
-@pytest.mark.parametrize("name", ["CONTRIBUTING.md", "docs/architecture.md", "STYLE.md"])
+@pytest.mark.parametrize(
+    "name",
+    [
+        "CONTRIBUTING.md",
+        "docs/architecture.md",
+        "STYLE.md",
+        "README.md",
+        "docs/disasters/README.md",
+        "docs/releasing.md",
+    ],
+)
 def test_every_path_leads_somewhere(name: str) -> None:
     """Files, folders, and links; a name in capitals stands for one that is to be written."""
     document = ROOT / name
@@ -43,7 +56,7 @@ def test_every_operation_is_a_module_and_every_command_is_told_how_to_be_added()
     assert set(re.findall(r"requorum\.cli\.(\w+)", contract)) == commands
 
 
-@pytest.mark.parametrize("name", ["README", "docs/howto-kubespray", "docs/howto-kubeadm"])
+@pytest.mark.parametrize("name", ["README", "docs/howto-kubespray", "docs/howto-kubeadm", "docs/howto-prepare"])
 def test_both_languages_say_the_same(name: str) -> None:
     """The same commands in the same order, the same sections, rows and steps, and every word that is to be typed."""
     english, chinese = ((ROOT / f"{name}{end}").read_text() for end in (".md", ".zh-CN.md"))
@@ -73,3 +86,31 @@ def test_links_within_and_between_documents(path: str) -> None:
     for target, anchor in re.findall(r"\]\(([^)#:]*)#([^)]+)\)", text):
         aim = (ROOT / path).parent / target if target else ROOT / path
         assert anchor in anchors(aim.read_text()), (target, anchor)
+
+
+def test_the_pages_of_the_errors_are_current() -> None:
+    """With every message and hint that the code has today."""
+    stale = [name for name, text in (*errors.pages(), *disasters.index()) if (ROOT / "docs" / name).read_text() != text]
+    assert not stale, "./dev docs"
+
+
+def test_no_page_is_older_than_its_twin() -> None:
+    """Neither language is left behind."""
+    assert not pages.older()
+    assert pages.are_noted(), "./dev docs"
+
+
+@pytest.mark.parametrize(("changed", "older"), [("a.md", "a.zh-CN.md"), ("a.zh-CN.md", "a.md")])
+def test_an_older_twin_is_found(changed: str, older: str, tmp_path: Path) -> None:
+    """Whichever of the two was changed."""
+    (tmp_path / "manual").mkdir()
+    for name in (changed, older):
+        (tmp_path / name).write_text("before")
+    pages.note_equal(tmp_path)
+    (tmp_path / changed).write_text("after")
+    assert pages.older(tmp_path) == [older]
+
+
+def test_the_changelog_has_this_version() -> None:
+    """It stands in one place, and is told in another."""
+    assert f"## [{__version__}]" in (ROOT / "CHANGELOG.md").read_text()

@@ -1,0 +1,28 @@
+"""The pages that come from real runs say what a run says today."""
+
+import pytest
+
+from lab import etcds
+from manual import demo, disasters, pages
+from manual.terminal import wording
+
+pytestmark = [pytest.mark.etcd, pytest.mark.rotates(of=6, together=True)]
+
+DOCS = pages.ROOT / "docs"
+BY_CHANCE = {"min", "merged", "log", "bare", "from", "its", "first", "entry", "request", "requests"}
+"""How long a run took, and which source is best."""
+
+
+@pytest.mark.parametrize("name", disasters.DISASTERS)
+def test_a_disaster(name: str) -> None:
+    """It ends with the same exit codes, no write is lost, and the same words are seen."""
+    for path, now in disasters.pages(name, etcds.folder_of(pages.ETCD)):
+        kept = (DOCS / path).read_text()
+        assert disasters.prose(now) == disasters.prose(kept), f"./dev docs {name}"
+        assert wording(now) ^ wording(kept) <= BY_CHANCE, f"./dev docs {name}\n{now}"
+
+
+def test_the_recording() -> None:
+    """The README's."""
+    now, kept = map(demo.text_of, (demo.recorded(etcds.folder_of(pages.ETCD)), (DOCS / "demo.svg").read_text()))
+    assert wording(now) ^ wording(kept) <= BY_CHANCE, f"./dev docs demo\n{now}"
