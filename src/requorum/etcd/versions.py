@@ -57,8 +57,11 @@ FAULTS: tuple[Fault, ...] = (
 
 
 def numbers(version: str) -> Version:
-    """A version, to compare; raises ValueError for what is none."""
-    return tuple(int(part) for part in version.split("."))
+    """A version, to compare; what is none comes before every version."""
+    try:
+        return tuple(int(part) for part in version.split("."))
+    except ValueError:
+        return ()
 
 
 def minor_of(version: str) -> str:
@@ -68,16 +71,13 @@ def minor_of(version: str) -> str:
 
 def can_bump(version: str) -> bool:
     """Whether a version's restore knows --bump-revision (3.4.27, 3.5.10, 3.6.0)."""
-    known = numbers(version) if version else ()
+    known = numbers(version)
     return known >= _BUMP_SINCE.get(known[:2], max(_BUMP_SINCE.values()))
 
 
 def known_faults(version: str) -> tuple[str, ...]:
     """What is known to be wrong with a version, the worst first; empty for one that is not understood."""
-    try:
-        known = numbers(version)
-    except ValueError:
-        return ()
+    known = numbers(version)
     return tuple(fault.what for fault in FAULTS if any(first <= known <= last for first, last in fault.versions))
 
 

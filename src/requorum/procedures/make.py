@@ -339,7 +339,7 @@ def _bench_host(survey: Survey, members: Sequence[PlanMember], source: Source) -
     bare = {host.name for host in survey.hosts if not host.python}
     data = versions.data_minor([member for member in survey.members if member.name == source.member])
     minors = {member.tools.minor for member in members}
-    minor = data if data and data in minors else min(minors, key=lambda minor: numbers(minor or "0"))
+    minor = data if data and data in minors else min(minors, key=numbers)
     fitting = [member for member in members if member.tools.minor == minor]
     able = [member for member in fitting if member.host not in bare]
     if not able:
