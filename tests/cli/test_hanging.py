@@ -99,3 +99,16 @@ def test_an_etcd_whose_disk_does_not_answer(requorum: Requorum, one: Cluster) ->
     assert f"requorum resume {requorum.run_name()}" in ended.hint
     requorum("resume", requorum.run_name(), *one.yes, code=0)
     assert one.revision() > 100
+
+
+def test_a_hash_that_takes_long_does_not_hang(requorum: Requorum, one: Cluster, tmp_path: Path) -> None:
+    """etcd reads its whole db for it: with gigabytes that takes longer than any other answer may."""
+    folder = tmp_path / "programs"
+    folder.mkdir()
+    for name in ("etcd", "etcdutl"):
+        (folder / name).symlink_to(one.etcd_dir / name)
+    (folder / "etcdctl").write_text(
+        f'#!/bin/sh\ncase "$*" in *hashkv*) sleep 16; esac\nexec {one.etcd_dir}/etcdctl "$@"\n'
+    )
+    (folder / "etcdctl").chmod(0o755)
+    requorum("recover", "-i", one.inventory, "--etcd-dir", folder, *one.yes, code=0)

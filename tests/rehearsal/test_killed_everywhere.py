@@ -189,7 +189,7 @@ class Stage:
         ends = set()
         for member in self.members:
             flags = [f"--endpoints={member.client_url}"]
-            body = client.ctl_json(etcd_binaries, flags, ["endpoint", "hashkv"], 10)[0]["HashKV"]
+            body = client.ctl_json(etcd_binaries, flags, ["endpoint", "hashkv"], seconds=10)[0]["HashKV"]
             ends.add(End(int(body["header"]["revision"]), int(body["hash"])))
         (end,) = ends
         return end

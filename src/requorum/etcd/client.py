@@ -20,8 +20,9 @@ def client_flags(endpoint: str, ca: str, cert: str, key: str) -> list[str]:
 
 
 @bounds.made_of_parts
+@bounds.within(7200.0)
 def ctl_json(
-    binaries: Binaries, flags: Sequence[str], words: Sequence[str], seconds: float, cwd: str | None = None
+    binaries: Binaries, flags: Sequence[str], words: Sequence[str], *, seconds: float, cwd: str | None = None
 ) -> Any:
     """Run etcdctl with JSON output; raises ProgramError, also for output that is no JSON."""
     argv = [

@@ -23,7 +23,9 @@ def look(member: Asked) -> tuple[str, ...]:
 
 
 def _get(member: Asked, prefix: str) -> list[tuple[str, dict[str, Any]]]:
-    answer = member.host.call(client.ctl_json, member.tools, member.flags, ["get", prefix, "--prefix"], CALL_SECONDS)
+    answer = member.host.call(
+        client.ctl_json, member.tools, member.flags, ["get", prefix, "--prefix"], seconds=CALL_SECONDS
+    )
     return [(base64.b64decode(pair["key"]).decode(errors="replace"), pair) for pair in answer.get("kvs") or []]
 
 
@@ -32,5 +34,5 @@ def _value(kv: dict[str, Any]) -> bytes:
 
 
 def _leases(member: Asked) -> set[int]:
-    answer = member.host.call(client.ctl_json, member.tools, member.flags, ["lease", "list"], CALL_SECONDS)
+    answer = member.host.call(client.ctl_json, member.tools, member.flags, ["lease", "list"], seconds=CALL_SECONDS)
     return {int(lease["id"]) for lease in answer.get("leases") or []}

@@ -16,6 +16,7 @@ from requorum.errors import RequorumError
 from requorum.etcd import client, metrics
 from requorum.etcd.binaries import Binaries
 from requorum.hosts import net, programs
+from requorum.hosts.bounds import seconds_for
 from requorum.hosts.connection import Connection
 from requorum.hosts.everywhere import at_once
 from requorum.proof import alarms, gathered
@@ -131,7 +132,7 @@ def compare(
         low = next(row for row in rows if row.revision == revision)
         raise RequorumError(f"{low.member} is at revision {revision}, at least {least_revision} was predicted")
     voting = [asked for asked, row in zip(members, rows, strict=True) if not row.learner]  # a learner gives no hash
-    digest = _equal_hash(voting, revision)
+    digest = _equal_hash(voting, revision, max(row.db_size for row in rows))
     raised = alarms.read(_ask(voting[0], ["alarm", "list"]))
     names = {peer.id: peer.name for listed in lists for peer in listed or ()}
     etcdctl = " ".join(["etcdctl", *voting[0].flags])
@@ -161,9 +162,9 @@ def unequal(members: Sequence[Asked], why: str) -> Proof:
     )
 
 
-def _ask(member: Asked, words: Sequence[str]) -> Any:
+def _ask(member: Asked, words: Sequence[str], seconds: float = CALL_SECONDS) -> Any:
     try:
-        return member.host.call(client.ctl_json, member.tools, member.flags, words, CALL_SECONDS)
+        return member.host.call(client.ctl_json, member.tools, member.flags, words, seconds=seconds)
     except programs.ProgramError as err:
         if metrics.WANTS_USER in err.detail:
             raise WantsUser(
@@ -182,9 +183,9 @@ def _status(member: Asked) -> dict[str, Any]:
     return status
 
 
-def _hash(member: Asked, revision: int) -> tuple[int, int]:
-    """Hash and compact revision at a revision."""
-    answer = _ask(member, ["endpoint", "hashkv", f"--rev={revision}"])
+def _hash(member: Asked, revision: int, size: int) -> tuple[int, int]:
+    """Hash and compact revision at a revision. etcd reads its whole db for that, which has ``size`` bytes."""
+    answer = _ask(member, ["endpoint", "hashkv", f"--rev={revision}"], seconds_for(size))
     try:
         body = answer[0]["HashKV"]
         return int(body["hash"]), int(body.get("compact_revision", 0))
@@ -233,7 +234,7 @@ def _reads(member: Asked) -> str:
     """Why a member does not answer a linearizable read, for which it needs its quorum; empty when it does. ``endpoint health``
     makes the same read, but calls a member unhealthy while an alarm stands."""
     try:
-        member.host.call(client.ctl_json, member.tools, member.flags, ["get", "health"], 3)
+        member.host.call(client.ctl_json, member.tools, member.flags, ["get", "health"], seconds=3)
     except programs.ProgramError as err:
         return programs.last_line(err.detail) or str(err)
     return ""
@@ -332,11 +333,11 @@ def _come_to_one(members: Sequence[Asked], first: list[dict[str, Any]]) -> tuple
         statuses = at_once(_status, members)
 
 
-def _equal_hash(members: Sequence[Asked], revision: int) -> str:
+def _equal_hash(members: Sequence[Asked], revision: int, size: int) -> str:
     """The hash at one revision, the same on every member; waits only for compactions to become the same."""
     deadline = time.monotonic() + SETTLE_SECONDS
     while True:
-        answers = at_once(lambda member: _hash(member, revision), members)
+        answers = at_once(lambda member: _hash(member, revision, size), members)
         hashes = {member.name: answer for member, answer in zip(members, answers, strict=True)}
         if len({compacted for _, compacted in hashes.values()}) == 1:
             break

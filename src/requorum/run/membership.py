@@ -100,7 +100,9 @@ def ctl(context: Context, speakers: Sequence[PlanMember], *words: str) -> Any:
         config = member.config
         flags = client.client_flags(config.endpoint, config.ca, config.cert, config.key)
         try:
-            return context.host(member).call(client.ctl_json, context.tools(member), flags, list(words), CALL_SECONDS)
+            return context.host(member).call(
+                client.ctl_json, context.tools(member), flags, list(words), seconds=CALL_SECONDS
+            )
         except Unreachable as err:
             failed = err.message
         except programs.ProgramError as err:

@@ -58,7 +58,7 @@ def ask(connection: Connection, config: MemberConfig, binaries: Binaries) -> Liv
     """A running member's own status."""
     flags = client.client_flags(config.endpoint, config.ca, config.cert, config.key)
     try:
-        answer = connection.call(client.ctl_json, binaries, flags, ["endpoint", "status"], net.ANSWER_SECONDS)
+        answer = connection.call(client.ctl_json, binaries, flags, ["endpoint", "status"], seconds=net.ANSWER_SECONDS)
         status = answer[0]["Status"]
         header = status["header"]
         listed = _listed(connection, binaries, flags)
@@ -105,7 +105,7 @@ def _measured(connection: Connection, config: MemberConfig) -> LiveEvidence | No
 def _listed(connection: Connection, binaries: Binaries, flags: Sequence[str]) -> tuple[Peer, ...]:
     """The members that a running one knows of; none where it may not be asked (a learner)."""
     try:
-        answer = connection.call(client.ctl_json, binaries, flags, ["member", "list"], net.ANSWER_SECONDS)
+        answer = connection.call(client.ctl_json, binaries, flags, ["member", "list"], seconds=net.ANSWER_SECONDS)
         return peers_of(answer)
     except programs.ProgramError:
         return ()
@@ -165,7 +165,7 @@ def _hash(connection: Connection, member: MemberEvidence, revision: int) -> str:
     flags = client.client_flags(config.endpoint, config.ca, config.cert, config.key)
     try:
         words = ["endpoint", "hashkv", "--rev", str(revision)]
-        answer = connection.call(client.ctl_json, binaries, flags, words, HASH_SECONDS)[0]["HashKV"]
+        answer = connection.call(client.ctl_json, binaries, flags, words, seconds=HASH_SECONDS)[0]["HashKV"]
         return f"{int(answer['hash']):x} revision {revision}, compacted at {int(answer.get('compact_revision', 0))}"
     except (RequorumError, programs.ProgramError, KeyError, IndexError, TypeError, ValueError):
         return ""

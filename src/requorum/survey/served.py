@@ -45,7 +45,7 @@ def _keys(binaries: Binaries, flags: Sequence[str], more: Sequence[str]) -> tupl
     last, deadline = b"", time.monotonic() + SECONDS
     while True:
         words = ["get", "--from-key", "--keys-only", f"--limit={PAGE}", *more, "--", os.fsdecode(last)]
-        page = client.ctl_json(binaries, list(flags), words, PAGE_SECONDS).get("kvs") or []
+        page = client.ctl_json(binaries, list(flags), words, seconds=PAGE_SECONDS).get("kvs") or []
         found = [(int(kv["create_revision"]), int(kv["mod_revision"]), base64.b64decode(kv["key"])) for kv in page]
         rows += [row for row in found if row[2] != last]  # a page begins with the key that the one before ended with
         if len(page) < PAGE:

@@ -295,7 +295,7 @@ def _wait_applied(last: int, binaries: Binaries, bench: Path, sockets: str) -> N
             continue
         try:
             answers = client.ctl_json(
-                binaries, [f"--endpoints=unix://{_CLIENT}"], ["endpoint", "status"], 5, cwd=sockets
+                binaries, [f"--endpoints=unix://{_CLIENT}"], ["endpoint", "status"], seconds=5, cwd=sockets
             )
             status = answers[0]["Status"]
             if int(status.get("raftAppliedIndex", 0)) >= last and status.get("leader"):

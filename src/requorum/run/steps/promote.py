@@ -69,7 +69,9 @@ def _tell(context: Context) -> None:
     for member in (new, context.plan.speaker):
         flags = client.client_flags(member.config.endpoint, member.config.ca, member.config.cert, member.config.key)
         try:
-            answer = context.host(member).call(client.ctl_json, context.tools(member), flags, ["endpoint", "status"], 3)
+            answer = context.host(member).call(
+                client.ctl_json, context.tools(member), flags, ["endpoint", "status"], seconds=3
+            )
             applied.append(int(answer[0]["Status"].get("raftAppliedIndex", 0)))
         except (programs.ProgramError, KeyError, IndexError, TypeError, ValueError):
             return
