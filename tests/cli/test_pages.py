@@ -9,7 +9,21 @@ from manual.terminal import wording
 pytestmark = [pytest.mark.etcd, pytest.mark.rotates(of=6, together=True)]
 
 DOCS = pages.ROOT / "docs"
-BY_CHANCE = {"min", "merged", "log", "bare", "from", "its", "first", "entry", "request", "requests"}
+BY_CHANCE = {
+    "min",
+    "own",
+    "and",
+    "more",
+    "merged",
+    "log",
+    "bare",
+    "from",
+    "its",
+    "first",
+    "entry",
+    "request",
+    "requests",
+}
 """How long a run took, and which source is best."""
 
 

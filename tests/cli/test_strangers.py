@@ -119,7 +119,7 @@ def test_the_swallow_trap_in_one_of_three(requorum: Requorum, three: Cluster) ->
     output = _said(requorum("plan", "-i", three.inventory, code=0).out)
     others = ", ".join(other.name for other in three.members if other is not member)
     assert f"danger: {member.name}: must not start as it is: it would swallow writes" in output
-    assert f"start {others}; no write lost; {member.name} stays fenced" in output
+    assert f"start {others}, but not {member.name} loss: no write lost" in output
 
 
 def test_the_founder_founds_the_cluster_again(requorum: Requorum, etcd_dir: Path, tmp_path: Path) -> None:
@@ -143,7 +143,7 @@ def test_the_founder_founds_the_cluster_again(requorum: Requorum, etcd_dir: Path
     for entries in (0, 30):
         _asked_alone(grown, entries)
         output = _said(requorum("survey", "-i", grown.inventory, "--verify", code=0).out)
-        assert "start m2, m3; no write lost; m1 stays fenced" in output
+        assert "start m2, m3, but not m1 loss: no write lost" in output
         assert "begun anew" in output
         assert "altered" not in output
 

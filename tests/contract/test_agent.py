@@ -124,6 +124,7 @@ def _imported(path: Path, top: Path) -> dict[str, str]:
                             inside / f"{name.name}.py",
                             inside / name.name / "__init__.py",
                             inside.with_suffix(".py"),
+                            inside / "__init__.py",
                         )
                         if inside.name and (top / file).is_file()
                     )

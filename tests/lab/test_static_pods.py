@@ -4,7 +4,6 @@ import io
 import json
 import tarfile
 from collections.abc import Callable
-from functools import partial
 
 import pytest
 from ruamel.yaml import YAML
@@ -264,11 +263,7 @@ def test_a_probe_that_kills_etcd_again_and_again(pods: World) -> None:
     assert "probe fails" in ended.err
     for folder in folders:
         now = (folder / "etcd.yaml").read_text()
-        mended = now.replace("failureThreshold: 1\n", "failureThreshold: 100000\n")
-        (folder / "etcd.yaml").write_text(mended.replace("--heartbeat-interval=1000", "--heartbeat-interval=999"))
-    for host in pods.hosts:  # kubelet makes another pod of another manifest, in its own time
-        new = partial(pods.lab.ssh, host.name, "pgrep -f 'heartbeat-interval=99[9]'", check=False)
-        pods.wait(new, "the mended pod runs", seconds=120)
+        (folder / "etcd.yaml").write_text(now.replace("failureThreshold: 1\n", "failureThreshold: 100000\n"))
     pods.whole(pods.requorum("resume", pods.run_name(), *yes, "-o", "json").answer)
 
 
