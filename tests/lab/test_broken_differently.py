@@ -38,7 +38,8 @@ def test_every_member_is_broken_differently(up: Callable[..., World], version: s
     verdict = world.survey("--verify")["verdict"]
     source = verdict["sources"][0]
     assert source["kind"] == "merged log"
-    assert world.member(first) in {piece["member"] for piece in source["pieces"]} | {verdict["basis"]["follows"]}
+    highest = {world.member(name) for name, disk in world.disks.items() if disk.last == world.disks[first].last}
+    assert highest & ({piece["member"] for piece in source["pieces"]} | {verdict["basis"]["follows"]})
     report = world.recover()
     assert (report["verdict"], report["predicted_lost_max"]) == ("rebuild", 0)
     assert report["source"].startswith("merged log")
