@@ -1,7 +1,6 @@
 """Runs that a version before has begun: resumed, rolled back and cleaned up by this one (tests/data/begun/README.md)."""
 
-import os
-import signal
+import fcntl
 import subprocess
 from collections.abc import Iterator
 from pathlib import Path
@@ -9,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from lab import etcds
-from requorum.rehearsal import wreck
+from requorum.rehearsal import cluster, wreck
 
 from .process import Requorum
 
@@ -20,9 +19,11 @@ YES = ("--yes", "--confirm", "begun-9c0606e4", "--take-over")
 
 
 class Left:
-    """What a killed run left, under ``root``."""
+    """What a killed run left, under ``root``. Its addresses are in its disks, so one test at a time has it."""
 
     def __init__(self, name: str, root: Path) -> None:
+        self.turn = (FOUND / "README.md").open()
+        fcntl.flock(self.turn, fcntl.LOCK_EX)
         self.root = root / "begun"
         subprocess.run(["tar", "-C", root, "-xJf", FOUND / f"{name}.tar.xz"], check=True, timeout=60)
         (root / "begun-before").rename(self.root)
@@ -51,13 +52,8 @@ class Left:
     def end(self) -> None:
         """End every etcd that runs on these files."""
         self.requorum.kill_all()
-        for entry in Path("/proc").iterdir():
-            try:
-                words = (entry / "cmdline").read_bytes() if entry.name.isdigit() else b""
-            except OSError:
-                continue
-            if os.fsencode(self.root) in words:
-                os.kill(int(entry.name), signal.SIGKILL)
+        cluster.end_all_below(self.root)
+        self.turn.close()
 
 
 @pytest.fixture
