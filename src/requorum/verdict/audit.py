@@ -155,7 +155,7 @@ def _quiet(name: str, survey: Survey) -> list[int]:
     for tail, parts in tails:
         if not tail.doubts:
             for member, first, last in parts:
-                for low, high in same[member]:
+                for low, high in same.get(member, ()):
                     replayed.update(range(max(first, low, tail.from_index + 1), min(last, high, tail.to_index) + 1))
                     for run in tail.writes:
                         wrote.update(range(max(first, low, run.first), min(last, high, run.last) + 1))
