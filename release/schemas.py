@@ -15,7 +15,7 @@ from requorum import errors
 from requorum.procedures.values import Plan
 from requorum.proof.check import Check
 from requorum.rehearsal.rehearse import Result
-from requorum.reports import runs
+from requorum.reports import power, runs
 from requorum.reports.ready import Ready
 from requorum.reports.rebuild import Rebuild
 from requorum.reports.survey import SurveyAndVerdict
@@ -40,6 +40,9 @@ def today() -> Shapes:
         runs.Rollback,
         runs.Runs,
         runs.Fences,
+        power.Shutdown,
+        power.Startup,
+        power.Maintenance,
     ):
         _forms(root, shapes)
     shapes["steps"] = {kind: [*_forms(step.result, shapes), "optional"] for kind, step in kinds.TYPES.items()}

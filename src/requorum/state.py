@@ -1,6 +1,7 @@
 """The operator's state folder: runs, their records, and what was last seen."""
 
 import contextlib
+import hashlib
 import json
 import os
 from collections.abc import Mapping, Sequence
@@ -29,3 +30,8 @@ def remembered(kind: str) -> list[str]:
         return [str(name) for name in json.loads((state_folder() / "names.json").read_text())[kind]]
     except (OSError, RuntimeError, ValueError, LookupError, TypeError):
         return []
+
+
+def key_of(*parts: str) -> str:
+    """A file's name for what these words identify, whatever characters they have."""
+    return hashlib.sha256(json.dumps(parts).encode()).hexdigest()[:16]

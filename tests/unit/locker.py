@@ -17,7 +17,7 @@ from requorum.survey import codec
 HERE = Here()
 
 
-def said(action: Callable[[], None]) -> str:
+def said(action: Callable[[], object]) -> str:
     """What came of an action."""
     try:
         action()

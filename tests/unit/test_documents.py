@@ -56,7 +56,9 @@ def test_every_operation_is_a_module_and_every_command_is_told_how_to_be_added()
     assert set(re.findall(r"requorum\.cli\.(\w+)", contract)) == commands
 
 
-@pytest.mark.parametrize("name", ["README", "docs/howto-kubespray", "docs/howto-kubeadm", "docs/howto-prepare"])
+@pytest.mark.parametrize(
+    "name", ["README", "docs/howto-kubespray", "docs/howto-kubeadm", "docs/howto-prepare", "docs/howto-shutdown"]
+)
 def test_both_languages_say_the_same(name: str) -> None:
     """The same commands in the same order, the same sections, rows and steps, and every word that is to be typed."""
     english, chinese = ((ROOT / f"{name}{end}").read_text() for end in (".md", ".zh-CN.md"))

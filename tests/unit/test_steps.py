@@ -10,7 +10,7 @@ import pytest
 
 from requorum.errors import UsageError
 from requorum.hosts.connection import Connections
-from requorum.procedures import make
+from requorum.procedures import make, shutdown, startup
 from requorum.procedures import replace as replacing
 from requorum.procedures.values import Phase, Plan, Step, StepKind
 from requorum.run import execute, journal, kinds, rollback, runbook
@@ -41,8 +41,9 @@ def test_each_kind_is_one_value_in_a_file_of_its_own() -> None:
 
 def test_each_kind_has_a_place_in_some_procedure() -> None:
     """In no procedure twice under one title."""
-    assert {kind for outline in OUTLINES.values() for _, kind, _ in outline} == KINDS
-    for outline in OUTLINES.values():
+    outlines = [*OUTLINES.values(), shutdown.SHUTDOWN, startup.STARTUP]
+    assert {kind for outline in outlines for _, kind, _ in outline} == KINDS
+    for outline in outlines:
         titles = [title for title, _, _ in outline]
         assert len(set(titles)) == len(titles)
 

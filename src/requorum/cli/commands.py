@@ -26,6 +26,11 @@ COMMANDS = {
         "harden": ("harden_cmd", "Keep a wiped member from founding a cluster of its own."),
         "cleanup": ("runs_cmd", "Delete the old data that a run kept. This cannot be undone."),
     },
+    "Prevent (CHANGES the hosts)": {
+        "shutdown": ("power_cmd", "Stop Kubernetes and etcd in order, and certify the disks."),
+        "startup": ("power_cmd", "Check clocks and disks, then bring everything back."),
+        "maintain": ("maintain_cmd", "Compact and defragment the db; end a NOSPACE alarm."),
+    },
     "Undo (CHANGES the hosts)": {
         "rollback": ("rollback_cmd", "Put everything back as it was before a run."),
     },
@@ -49,6 +54,8 @@ _MEANT = {
     "status": "check",
     "restore": "recover",
     "replace": "member replace",
+    "stop": "shutdown",
+    "defrag": "maintain",
     "undo": "rollback",
 }
 """What other tools call a thing."""

@@ -8,7 +8,7 @@ from requorum.deployments import kinds
 from requorum.procedures import ahead, gates
 from requorum.proof import advice
 from requorum.survey.evidence import Survey, Unknown
-from requorum.verdict import living, values
+from requorum.verdict import living, poweroff, values
 from requorum.verdict.values import Verdict
 
 
@@ -19,6 +19,8 @@ def typed(*words: str) -> str:
 
 def on_hosts(survey: Survey, verdict: Verdict, where: Sequence[str], more: Sequence[str] = ()) -> str:
     """``where`` are the options that name the hosts, ``more`` those that only a recovery takes."""
+    if is_shut_down(survey, verdict) and not more:
+        return typed("startup", *where)
     if verdict.kind in (values.START_AS_IS, values.REBUILD):
         return typed("recover", *where, *more)
     if verdict.kind == values.NOTHING:
@@ -30,6 +32,12 @@ def on_hosts(survey: Survey, verdict: Verdict, where: Sequence[str], more: Seque
     if not gates.living(survey):
         return f"{typed('survey', '--verify', *where, *more)}   # once what is named below is put right"
     return next(iter(starts(survey, verdict)), typed("check", *where))
+
+
+def is_shut_down(survey: Survey, verdict: Verdict) -> bool:
+    """Whether the cluster is down because it was shut down, and no disk speaks against that."""
+    certificate = poweroff.in_force(survey.members) if verdict.kind == values.START_AS_IS else None
+    return certificate is not None and not any(poweroff.contradiction(member, certificate) for member in survey.members)
 
 
 def starts(survey: Survey, verdict: Verdict) -> list[str]:

@@ -9,6 +9,7 @@ import click
 
 from requorum import errors
 from requorum.cli import consent, following, options, render, screen
+from requorum.deployments.runnames import is_power_run
 from requorum.errors import NoSource, Refused, RequorumError, UsageError
 from requorum.inventory import find
 from requorum.operations import hosts, plan, runs
@@ -109,6 +110,10 @@ def _unfinished(said: _Answers, judged: SurveyAndVerdict) -> list[str]:
         if run.state in (journal.FINISHED, journal.ROLLED_BACK):
             continue
         _say(f"Run {run.run} has not come to its end. Ask whether a colleague is still at it.")
+        if is_power_run(run.run):
+            if _yes("It was switching the cluster off or on. Switch everything on?"):
+                return ["startup", *options.again(where)]
+            continue
         if not run.state and _yes("Go on with it?"):
             silent = [host.name for host in judged.survey.hosts if host.unreachable]
             gone = options.sources_again(without=_certainly_off(said, silent))
@@ -133,6 +138,8 @@ def _decision(said: _Answers, judged: SurveyAndVerdict) -> list[str]:
             if _yes(f"{name} cannot start on its disk. Replace it? Its old data is kept."):
                 return ["member", "replace", name, *said.hosts]
         return []
+    if following.is_shut_down(judged.survey, judged.verdict) and _yes("It was shut down on purpose. Start it?"):
+        return ["startup", *said.hosts]
     if not gates.living(judged.survey):
         judged = _with_backup(said, _without_silent(said, judged))
     verdict, words = judged.verdict, ["recover", *said.words]

@@ -52,6 +52,7 @@ def init(where: Where, cluster: str, save: Path) -> int:
         members = {member.host: member for member in survey.members}
         seen = {host.name: host for host in survey.hosts}
         hosts = {host.name: _entry(host, seen[host.name], members.get(host.name)) for host in world.inventory.hosts}
+        hosts |= {host.name: {"roles": [*host.roles], **_way(host)} for host in world.inventory.workers}
         name = cluster or world.inventory.cluster
         others = {other: named.as_written() for other, named in world.inventory.others.items()}
         accepted = {one.name: {"date": one.date, "reason": one.reason} for one in world.inventory.accepted}
@@ -80,7 +81,6 @@ def init(where: Where, cluster: str, save: Path) -> int:
 
 
 def _entry(host: Host, seen: HostEvidence, member: MemberEvidence | None) -> dict[str, Any]:
-    from requorum.hosts import openssh
     from requorum.survey.evidence import Unknown
 
     roles = []
@@ -90,7 +90,17 @@ def _entry(host: Host, seen: HostEvidence, member: MemberEvidence | None) -> dic
     servers = {service.unit for service in seen.services} | {f"{pod.program}.service" for pod in seen.pods}
     if "kube-apiserver.service" in servers or ("control-plane" in host.roles and seen.services and not found):
         roles.append("control-plane")
-    entry: dict[str, Any] = {"roles": roles}
+    entry: dict[str, Any] = {"roles": roles, **_way(host)}
+    if found and member is not None and not isinstance(member.deployment, Unknown):
+        named = member.deployment.named.as_written()
+        entry.update({"etcd": named} if named else {})
+    return entry
+
+
+def _way(host: Host) -> dict[str, Any]:
+    from requorum.hosts import openssh
+
+    entry: dict[str, Any] = {}
     address = host.address
     if address.local:
         entry["local"] = True
@@ -107,7 +117,4 @@ def _entry(host: Host, seen: HostEvidence, member: MemberEvidence | None) -> dic
     way = ["-o", f"ProxyCommand={openssh.through(address.via)}"] if address.via else []
     if way or address.ssh_args:
         entry["ssh_args"] = [*way, *address.ssh_args]
-    if found and member is not None and not isinstance(member.deployment, Unknown):
-        named = member.deployment.named.as_written()
-        entry.update({"etcd": named} if named else {})
     return entry

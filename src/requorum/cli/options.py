@@ -67,8 +67,15 @@ def explain(func: F) -> F:
     return click.option("--explain", is_flag=True, help="Also show why: the rule, and what proves it.")(func)
 
 
-def _seconds(_ctx: click.Context, _param: click.Parameter, value: str) -> float:
+def duration(name: str, default: str | None, text: str) -> Callable[[F], F]:
+    """An option that comes to seconds."""
+    return click.option(name, default=default, callback=_seconds, metavar="TIME", help=text)
+
+
+def _seconds(_ctx: click.Context, _param: click.Parameter, value: str | None) -> float | None:
     """``90``, ``90s``, ``10m`` or ``1h``."""
+    if value is None:
+        return None
     units = {"s": 1, "m": 60, "h": 3600}
     number, factor = (value[:-1], units[value[-1]]) if value[-1:] in units else (value, 1)
     try:
@@ -165,13 +172,7 @@ def hosts(func: F) -> F:
 
     made: Any = wrapped
     for option in (
-        click.option(
-            "--wait",
-            default="0",
-            callback=_seconds,
-            metavar="TIME",
-            help="How long to wait for hosts that are still booting (90s, 10m, 1h).",
-        ),
+        duration("--wait", "0", "How long to wait for hosts that are still booting (90s, 10m, 1h)."),
         etcd_dir,
         click.option("-K", "--ask-become-pass", is_flag=True, help="Ask for the sudo password of the hosts."),
         click.option("-b", "--become", is_flag=True, hidden=True),

@@ -112,11 +112,20 @@ def resume(
     output: str,
 ) -> int:
     """Continue an interrupted run from its journal: the one on this machine or, with -i, the one on its hosts."""
-    from requorum.cli import render_run, screen
+    from requorum.cli import render_power, render_run, screen
+    from requorum.deployments.runnames import SHUTDOWN, STARTUP
     from requorum.operations import recover as operation
+    from requorum.operations import shutdown, startup
 
     if runbook:
         screen.say(*operation.remaining(run, where))
         return 0
     operator = consent.operator(yes, confirm, output)
+    if run.endswith(SHUTDOWN):
+        done = shutdown.resume(run, where, operator, take_over=take_over, without=without)
+        return render_power.shutdown(done, output, options.again(where))
+    if run.endswith(STARTUP):
+        return render_power.startup(
+            startup.switch_on_after(run, where, operator, take_over=take_over, without=without), output
+        )
     return render_run.recovery(operation.resume(run, where, operator, take_over=take_over, without=without), output)

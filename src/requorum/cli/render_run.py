@@ -3,7 +3,7 @@
 import shlex
 
 from requorum import errors
-from requorum.cli import options, render, screen
+from requorum.cli import options, render, render_power, screen
 from requorum.procedures.make import FULL
 from requorum.reports.plan import Planned
 from requorum.reports.runs import Recovery
@@ -12,6 +12,9 @@ from requorum.run import runbook
 
 def planned(found: Planned, *, wide: bool = False, explain: bool = False, commands: bool = False) -> None:
     """What was seen and decided, and what will be done: phase by phase, or with every command, as a runbook."""
+    if found.plan.switches:
+        render_power.plan(found.plan, commands=commands)
+        return
     named = found.plan.source if found.plan.named else None
     render.survey_and_verdict(found.survey, found.verdict, wide=wide, explain=explain or wide or commands, named=named)
     out, plan = screen.console(), found.plan

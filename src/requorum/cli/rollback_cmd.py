@@ -36,15 +36,22 @@ def rollback(
     """Stop what the run started, set its data aside too, and put the old data and configuration back.
 
     Each host is taken back by itself. What is gone, or cannot be written to, is passed over and listed: the same command does it
-    later.
+    later. A shutdown is taken back by switching everything on again.
     """
-    from requorum.cli import render
+    from requorum.cli import render, render_power
+    from requorum.deployments.runnames import SHUTDOWN
     from requorum.operations import rollback as operation
+    from requorum.operations import startup
 
+    operator = consent.operator(yes, confirm, output)
+    if run.endswith(SHUTDOWN):
+        return render_power.startup(
+            startup.switch_on_after(run, where, operator, take_over=take_over, without=without), output
+        )
     done = operation.roll_back(
         run,
         where,
-        consent.operator(yes, confirm, output),
+        operator,
         discard_writes=discard_writes,
         take_over=take_over,
         without=without,

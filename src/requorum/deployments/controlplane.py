@@ -72,11 +72,16 @@ def fence(host: Connection, pods: Sequence[ControlPod], run: str) -> None:
         parked.fence_shared(host, Path(pod.manifest), run)
 
 
-def stop(host: Connection, pods: Sequence[ControlPod]) -> None:
+def stop(
+    host: Connection,
+    pods: Sequence[ControlPod],
+    programs: Sequence[str] = PROGRAMS,
+    grace: float = processes.STOP_SECONDS / 2,
+) -> None:
     """End their processes, kubelet being stopped, and see in the runtime that they are gone where it answers. Ended as well
-    is what still runs of a pod whose manifest somebody has moved away."""
+    are those ``programs`` where somebody has moved their manifests away. What outlasts ``grace`` seconds is killed."""
     lines = [read.command for pod in pods if (read := _read(host, Path(pod.manifest)))]
-    host.call(processes.stop_commands, lines, PROGRAMS)
+    host.call(processes.stop_commands, lines, programs, grace)
     for pod in pods:
         deadline = time.monotonic() + processes.STOP_SECONDS
         while left := _running(host, pod):

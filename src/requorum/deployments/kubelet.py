@@ -11,6 +11,7 @@ from ruamel.yaml.error import YAMLError
 
 from requorum import plain_yaml
 from requorum.deployments import envfile, parked, settings, thresholds
+from requorum.deployments.runnames import is_power_run
 from requorum.deployments.systemd import unitwords
 from requorum.deployments.thresholds import FileSystem, Threshold
 from requorum.hosts import containers, files, images, programs, units
@@ -127,7 +128,9 @@ def _others(host: Connection, unit: Unit, manifest: Path, fenced_by: str) -> lis
     return [
         fence
         for fence in unit.fences
-        if fence not in own and not host.call(files.there, parked.kept_path(manifest, fence))
+        if fence not in own
+        and not is_power_run(fence)
+        and not host.call(files.there, parked.kept_path(manifest, fence))
     ]
 
 

@@ -25,6 +25,15 @@ def still_at(host: Connection, config: MemberConfig, known: Sequence[str]) -> tu
     return tuple(url for url in others if _place(url)[0] in here and _listens_at(config, _place(url)[0]))
 
 
+def not_its_own(host: Connection, config: MemberConfig) -> list[str]:
+    """The addresses that a member binds for its peers, and that its host does not have."""
+    bound = sorted(
+        {name for url in config.listen_peer_urls if url.startswith("http") and (name := _place(url)[0]).strip("0.:")}
+    )
+    here = host.call(net.local, bound) if bound else ()
+    return [name for name in bound if name not in here]
+
+
 def _listens_at(config: MemberConfig, name: str) -> bool:
     """False where a host has kept an address, and etcd is bound to others alone; of a name that cannot be told here."""
     try:

@@ -175,3 +175,9 @@ def ready(url: str) -> str:
 def clock() -> float:
     """The host's clock, in seconds since 1970."""
     return time.time()
+
+
+def clocks() -> tuple[float, float, float]:
+    """In seconds: the wall clock, how long this host has been awake since its boot, and how long suspended."""
+    awake = time.monotonic()
+    return time.time(), awake, time.clock_gettime(time.CLOCK_BOOTTIME) - awake

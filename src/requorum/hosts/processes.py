@@ -211,8 +211,9 @@ def _ports(pid: int) -> tuple[int, ...]:
 
 
 @made_of_parts
-def stop_holders(folders: Sequence[Path]) -> tuple[int, ...]:
-    """Stop every etcd that has these files open and wait for its end: SIGTERM, then SIGKILL. Returns the pids.
+def stop_holders(folders: Sequence[Path], grace: float = STOP_SECONDS / 2) -> tuple[int, ...]:
+    """Stop every etcd that has these files open and wait for its end: SIGTERM, and ``grace`` seconds later
+    SIGKILL. Returns the pids.
 
     Raises RequorumError when what holds them is no etcd, cannot be seen, or does not end.
     """
@@ -233,7 +234,7 @@ def stop_holders(folders: Sequence[Path]) -> tuple[int, ...]:
                     hint="find out what it is and stop it, then type the command again",
                 )
             since = signalled.setdefault(holder.pid, time.monotonic())
-            if since + STOP_SECONDS / 2 < time.monotonic():
+            if since + grace < time.monotonic():
                 signal_to(holder.pid, signal.SIGKILL)
             elif holder.pid not in stopped:
                 stopped.append(holder.pid)
@@ -280,7 +281,9 @@ def _network(process: str) -> str:
 
 @made_of_parts
 @within(STOP_SECONDS * 3)
-def stop_commands(lines: Sequence[Sequence[str]], programs: Sequence[str]) -> tuple[int, ...]:
+def stop_commands(
+    lines: Sequence[Sequence[str]], programs: Sequence[str], grace: float = STOP_SECONDS / 2
+) -> tuple[int, ...]:
     """Stop every process with one of these command lines, to the word, or that runs one of these programs in the host's own
     network (its command line may have changed since; one in a network of its own is somebody else's), and wait for its end.
     Returns the pids; raises RequorumError for one that does not end.
@@ -305,7 +308,7 @@ def stop_commands(lines: Sequence[Sequence[str]], programs: Sequence[str]) -> tu
             if pid not in began:
                 began[pid] = now
                 signal_to(pid, signal.SIGTERM)
-            elif now > began[pid] + STOP_SECONDS / 2:
+            elif now > began[pid] + grace:
                 signal_to(pid, signal.SIGKILL)
         time.sleep(0.1)
 

@@ -69,7 +69,9 @@ def _open(path: Path | None, typed: Mapping[str, str]) -> Inventory:
     if not _is_own(path):
         return _of_ansible(path, typed)
     found = own.load(path)
-    return replace(found, hosts=tuple(_with(host, *(typed.get(name, "") for name in _TYPED)) for host in found.hosts))
+    login = [typed.get(name, "") for name in _TYPED]
+    hosts, workers = (tuple(_with(host, *login) for host in some) for some in (found.hosts, found.workers))
+    return replace(found, hosts=hosts, workers=workers)
 
 
 def _with(host: Host, user: str, key: str) -> Host:
@@ -109,6 +111,7 @@ def _of_ansible(path: Path, typed: Mapping[str, str]) -> Inventory:
         notes=tuple(dict.fromkeys((*read.notes, *notes, *faults))),
         accepted=accepted,
         others=others,
+        workers=tuple(map(_host, kubespray_hosts(read, {**configured.ways, **typed}, workers=True))),
     )
 
 
@@ -160,7 +163,10 @@ def _plain(hosts: str, user: str, key: str) -> Inventory:
 
 def _only(inventory: Inventory, hosts: str) -> Inventory:
     wanted = {name.strip() for name in hosts.split(",") if name.strip()}
-    unknown = wanted - {host.name for host in inventory.hosts}
+    unknown = wanted - {host.name for host in (*inventory.hosts, *inventory.workers)}
     if unknown:
         raise UsageError(f"{', '.join(sorted(unknown))}: not in {inventory.path}")
-    return replace(inventory, hosts=tuple(host for host in inventory.hosts if host.name in wanted))
+    kept, workers = (
+        tuple(host for host in some if host.name in wanted) for some in (inventory.hosts, inventory.workers)
+    )
+    return replace(inventory, hosts=kept, workers=workers)

@@ -32,7 +32,8 @@ from requorum.hosts.address import HERE, Address
 from requorum.hosts.location import location
 
 SCHEMA = "requorum/Inventory/v1"
-ROLES = ("etcd", "control-plane")
+WORKER = "worker"
+ROLES = ("etcd", "control-plane", WORKER)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -62,7 +63,7 @@ class Accepted:
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Inventory:
     """The hosts of one cluster. ``tools`` is where to look for etcd's programs first, ``others`` how the etcds of other clusters
-    are deployed on the same hosts, by what each is called."""
+    are deployed on the same hosts, by what each is called. ``workers`` have no other role: they are only switched off and on."""
 
     path: Path
     cluster: str
@@ -72,6 +73,7 @@ class Inventory:
     notes: tuple[str, ...] = ()
     others: Mapping[str, Named] = field(default_factory=dict)
     accepted: tuple[Accepted, ...] = ()
+    workers: tuple[Host, ...] = ()
 
     @property
     def folder(self) -> Path:
@@ -178,10 +180,12 @@ class _Reader:
             if not name.replace("-", "").replace("_", "").replace(".", "").isalnum():
                 raise self.fail(f"the cluster's name {name!r} has characters other than letters, digits and -_.")
         accepted, notes = accepted_in(self.path, top.get("accepted"))
+        every = [self.host(str(name), body) for name, body in hosts.items()]
         return Inventory(
             path=self.path,
             cluster=cluster,
-            hosts=tuple(self.host(str(name), body) for name, body in hosts.items()),
+            hosts=tuple(host for host in every if host.roles != (WORKER,)),
+            workers=tuple(host for host in every if host.roles == (WORKER,)),
             tools=self.below(top["tools"], "tools") if top.get("tools") else None,
             snapshots=tuple(self.snapshot(entry, hosts) for entry in snapshots),
             others={str(name): self.etcd(body or {}, f"cluster {name}") for name, body in others.items()},

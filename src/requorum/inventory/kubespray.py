@@ -8,6 +8,7 @@ from typing import TypeVar
 
 from requorum.inventory.ansible.templates import resolve
 from requorum.inventory.ansible.values import AnsibleHost, AnsibleInventory, Vaulted
+from requorum.inventory.inventory import WORKER
 
 T = TypeVar("T")
 ETCD, CONTROL_PLANE = "etcd", "control-plane"
@@ -17,6 +18,7 @@ ROLE_OF_GROUP = {
     "kube-master": CONTROL_PLANE,
     "kube_master": CONTROL_PLANE,
 }
+WORKERS = ("kube_node", "kube-node")
 SECRETS = re.compile(r"ansible_(?:(?:ssh_|become_|sudo_|su_)?pass(?:word)?|(?:ssh_)?private_key(?:_passphrase)?)")
 SSH_ARGUMENTS = ("ansible_ssh_args", "ansible_ssh_common_args", "ansible_ssh_extra_args")
 BASTION = "bastion"
@@ -57,11 +59,17 @@ class KubesprayHost:
     bastion: "KubesprayHost | None" = None
 
 
-def kubespray_hosts(inventory: AnsibleInventory, ways: Mapping[str, str] = NO_WAYS) -> tuple[KubesprayHost, ...]:
+def kubespray_hosts(
+    inventory: AnsibleInventory, ways: Mapping[str, str] = NO_WAYS, *, workers: bool = False
+) -> tuple[KubesprayHost, ...]:
     """The hosts of etcd and of the control plane, sorted by name. ``ways``: the variables that say how a host is reached, where
-    it has none of its own."""
+    it has none of its own. ``workers``: the nodes that are neither, instead."""
     bastion = next((_host(host, (), ways) for host in inventory.hosts if BASTION in (host.name, *host.groups)), None)
-    hosts = [_host(host, roles, ways) for host in inventory.hosts if (roles := _roles(host))]
+    hosts = [
+        _host(host, roles, ways)
+        for host in inventory.hosts
+        if (roles := _roles(host)) and (roles == (WORKER,)) == workers
+    ]
     return tuple(_behind(bastion, host) if bastion is not None else host for host in hosts)
 
 
@@ -75,7 +83,9 @@ def _behind(bastion: KubesprayHost, host: KubesprayHost) -> KubesprayHost:
 
 def _roles(host: AnsibleHost) -> tuple[str, ...]:
     roles = {ROLE_OF_GROUP[group] for group in host.groups if group in ROLE_OF_GROUP}
-    return tuple(role for role in (ETCD, CONTROL_PLANE) if role in roles)
+    return tuple(role for role in (ETCD, CONTROL_PLANE) if role in roles) or (WORKER,) * any(
+        group in WORKERS for group in host.groups
+    )
 
 
 @dataclass(slots=True)

@@ -21,6 +21,8 @@ MODULES = (
     "harden",
     "hosts",
     "inspect",
+    "machines",
+    "maintain",
     "operator",
     "plan",
     "ready",
@@ -30,6 +32,8 @@ MODULES = (
     "replace",
     "rollback",
     "runs",
+    "shutdown",
+    "startup",
     "survey",
     "together",
 )

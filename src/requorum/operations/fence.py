@@ -1,5 +1,6 @@
 """Stop the bleeding, think later: nothing can start etcd, or what writes to it, until the fences are lifted."""
 
+import contextlib
 import shlex
 import time
 from collections.abc import Callable, Sequence
@@ -7,6 +8,7 @@ from functools import partial
 from pathlib import Path
 
 from requorum.deployments import controlplane, kinds
+from requorum.deployments.runnames import is_power_run
 from requorum.deployments.values import BY_HAND
 from requorum.errors import Locked, Refused, RequorumError, Unreachable
 from requorum.hosts import files, units
@@ -18,6 +20,7 @@ from requorum.operations.hosts import World
 from requorum.operations.operator import Operator
 from requorum.procedures import gates
 from requorum.reports.runs import FenceRow, Fences
+from requorum.run import lock
 from requorum.run.steps import start
 from requorum.survey import gather
 from requorum.survey.evidence import Binaries, HostEvidence, MemberEvidence, Place, Survey, Unknown
@@ -86,6 +89,9 @@ def _everywhere(
 
 def _gate_locked(connection: Connection, member: MemberEvidence) -> None:
     if isinstance(member.place, Place) and connection.call(files.there, Path(member.place.work) / "lock.json"):
+        with contextlib.suppress(RequorumError):
+            if is_power_run(lock.read_at(connection, Path(member.place.work) / "lock.json").get("run", "")):
+                return  # a shutdown or a startup lifts no fence but its own
         raise Locked(
             f"{member.name} is locked by a run, which has fenced it already", hint="requorum runs -i INVENTORY"
         )

@@ -74,7 +74,7 @@ def opened(at: Where, powered_off: Sequence[str] = ()) -> Iterator[World]:
     plain = any(not host.etcd.supervised for host in inventory.hosts)
     programs = find_programs(at.etcd_dir, inventory) if plain or at.etcd_dir else None
     addresses = {host.name: host.address for host in inventory.hosts}
-    with _connected(addresses, at, powered_off) as connections:
+    with connected(addresses, at, powered_off) as connections:
         yield World(inventory=inventory, connections=connections, programs=programs)
 
 
@@ -87,7 +87,7 @@ def of_plan(plan: Plan, at: Where, without: Sequence[str] = ()) -> Iterator[Conn
     if at.given:
         named = {host.name: host.address for host in at.inventory().hosts}
         addresses.update({name: address for name, address in named.items() if name in addresses})
-    with _connected(addresses, at, without) as connections:
+    with connected(addresses, at, without) as connections:
         yield connections
 
 
@@ -148,9 +148,7 @@ def _grouped(notes: Sequence[str]) -> dict[str, list[str]]:
 
 
 @contextlib.contextmanager
-def _connected(
-    addresses: Mapping[str, Address], where: Where, powered_off: Sequence[str] = ()
-) -> Iterator[Connections]:
+def connected(addresses: Mapping[str, Address], where: Where, powered_off: Sequence[str] = ()) -> Iterator[Connections]:
     """Connections to some hosts; those that do not answer yet are waited for, where that is wanted."""
     with Connections(dict(addresses), where.password(), where.tell) as connections:
         if where.accept is not None:

@@ -46,15 +46,22 @@ def plan_recovery(
     survey = surveys.survey_hosts(world, snapshots, powered_off, in_full=True)
     out = _members_named(survey, without)
     judged = surveys.judged(look_again.only_reading(survey, out), seen_revision)
+    return from_verdict(world, judged, powered_off=powered_off, without=out, source=source)
+
+
+def from_verdict(
+    world: World, judged: SurveyAndVerdict, *, powered_off: Sequence[str], without: Sequence[str] = (), source: str = ""
+) -> Planned:
+    """The same, where every disk was just read in full."""
     off = with_members(world, judged.survey, powered_off)
-    _gate_powered_off(world, judged.survey, off)
+    gate_powered_off(world, judged.survey, off)
     made = make.make_plan(
         judged.survey,
         judged.verdict,
         run=new_run(),
         tools=world.programs.folder if world.programs else "",
         powered_off=off,
-        without=out,
+        without=without,
         source_id=source,
     )
     return Planned(survey=judged.survey, verdict=judged.verdict, plan=runbook.written_out(made))
@@ -115,7 +122,7 @@ def with_members(world: World, survey: Survey, powered_off: Sequence[str]) -> tu
     return tuple(dict.fromkeys(names))
 
 
-def _gate_powered_off(world: World, survey: Survey, powered_off: Sequence[str]) -> None:
+def gate_powered_off(world: World, survey: Survey, powered_off: Sequence[str]) -> None:
     """What was called powered off, and answers at one of its addresses, is not: exit 4.
 
     It is tried from here and from every host that was surveyed: the operator's own way may be what is broken.
@@ -181,6 +188,8 @@ def load(path: Path) -> Plan:
         raise UsageError(f"{path}: {err.strerror}") from err
     except UsageError as err:
         raise UsageError(f"{path}: {err.message}") from err
+    if made.switches:
+        raise UsageError(f"{path} is the plan of a {made.kind}", hint="type that command: it plans anew each time")
     names = {member.name for member in made.members}
     steps = [step for phase in made.phases for step in phase.steps]
     if not journals.is_run_name(made.run) or not steps or any(step.member not in (*names, "") for step in steps):

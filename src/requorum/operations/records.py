@@ -39,7 +39,7 @@ def of(journal: Journal) -> RunRow:
         began=min(journal.reached.values(), default=plan.made),
         plan_sha256=files.sha256_of(journal.folder / "plan.json"),
         source=plan.source.id if plan.source else "",
-        loss=loss_text(loss),
+        loss="" if plan.switches else loss_text(loss),
         predicted_lost_max=plan.loss_at_most if plan.loss_at_most >= 0 else None,
         unproven=plan.unproven,
         seconds=_seconds(journal),
@@ -64,6 +64,8 @@ def is_partly_back(journal: Journal) -> bool:
 
 def state_of(journal: Journal) -> str:
     """What has become of a run."""
+    if journal.successor and journal.state == journals.FINISHED:
+        return f"taken over by {journal.successor}"
     return journal.state or ("stopped or running" if journal.begun else "not begun")
 
 

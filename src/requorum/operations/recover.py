@@ -1,6 +1,8 @@
 """Survey, decide, plan, and carry it out; or go on with a run that was begun."""
 
 import contextlib
+import math
+import time
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace
 from functools import partial
@@ -57,12 +59,14 @@ def recover(
     return begin(planned, world, operator)
 
 
-def begin(planned: Planned, world: World, operator: Operator) -> Recovery:
+def begin(planned: Planned, world: World, operator: Operator, *, take_over: bool = False) -> Recovery:
     """Carry out what was planned just now; what was surveyed is kept beside the run's journal."""
     operator.show(planned)
     operator.gate_name(planned.plan.cluster)
     operator.gate_outage(planned.plan)
-    return _whole(carry_out(begun(planned, world.connections), world.programs, operator, fresh=True))
+    return _whole(
+        carry_out(begun(planned, world.connections), world.programs, operator, fresh=True, take_over=take_over)
+    )
 
 
 def begun(planned: Planned, connections: Connections) -> Journal:
@@ -90,13 +94,23 @@ def resume(
     """Go on with a run that was interrupted, from its journal: here, or from what lies on its hosts. ``take_over``: the holder
     of its lock is certainly gone; ``without`` are hosts that are, where the others are enough."""
     with opened(run, at, without) as journal, by_state(journal):
+        gate_recovery(journal)
         if journal.state:
             raise UsageError(f"run {run} is {journal.state}", hint=wayout.hint(journal))
         operator.gate_presence()
         operator.gate_name(journal.plan.cluster)
-        leaving = _gate_absent(journal, without)
+        leaving = gate_absent(journal, without)
         programs = hosts.programs_of_plan(journal.plan, at)
         return _whole(carry_out(journal, programs, operator, take_over=take_over, leaving=leaving))
+
+
+def gate_recovery(journal: Journal) -> None:
+    """Raise UsageError for a shutdown or a startup: their own operations go on with them."""
+    if journal.plan.switches:
+        raise UsageError(
+            f"run {journal.plan.run} is a {journal.plan.kind}: it has moved no data",
+            hint="requorum startup switches everything on, requorum shutdown off",
+        )
 
 
 def remaining(run: str, at: Where) -> list[str]:
@@ -107,7 +121,7 @@ def remaining(run: str, at: Where) -> list[str]:
         return runbook.rest_as_text(journal.plan, tuple(journal.done))
 
 
-def _gate_absent(journal: Journal, without: Sequence[str]) -> dict[str, str]:
+def gate_absent(journal: Journal, without: Sequence[str]) -> dict[str, str]:
     """The hosts that the run is to do without from now on. Raises StoppedMidway while others do not answer, Refused where those
     that are left are not enough, or one that was called gone lives."""
     silent = {name: why for name, why in journal.absent.items() if name not in journal.left_out}
@@ -126,7 +140,7 @@ def _gate_absent(journal: Journal, without: Sequence[str]) -> dict[str, str]:
             hint=wayout.hint(journal, [*silent]),
         )
     journal.leave_out(silent)
-    gone = [member for member in journal.plan.members if member.host in silent]
+    gone = [member for member in journal.plan.members if member.host in silent and not journal.plan.switches]
     assert journal.connections is not None
     if url := alive.answering(Context(journal=journal, connections=journal.connections, ask=lambda _: False), gone):
         raise Refused(
@@ -243,9 +257,11 @@ def carry_out(
     leaving: Mapping[str, str] | None = None,
     until: str = "",
     behind: Sequence[str] = (),
+    deadline: float = math.inf,
 ) -> Recovery | None:
     """Run the plan of a journal to its end, or up to the phase whose steps are of the kind ``until``: then it returns None.
-    ``behind`` are runs that are gone on with when this one has ended."""
+    ``behind`` are runs that are gone on with when this one has ended. At a ``deadline`` on the monotonic clock it
+    is interrupted."""
     cluster = journal.plan.cluster
     assert journal.connections is not None
     with operator.watch() as watch:
@@ -267,7 +283,8 @@ def carry_out(
             leaving=leaving or {},
             moved=watch.moved,
             caught_up=watch.caught_up,
-            interrupted=watch.interrupted,
+            interrupted=lambda: watch.interrupted() or time.monotonic() > deadline,
+            deadline=deadline,
             behind=tuple(behind),
         )
         with by_state(journal):
@@ -302,7 +319,7 @@ def _report(journal: Journal, proof: Proof) -> Recovery:
             *_given_up(journal),
             *proof.warnings,
             *([proof.refuses_writes] if proof.refuses_writes else []),
-            *_not_ready(journal),
+            *not_ready(journal),
             *pin_images.warnings(journal),
             *([f"this state was not saved as a snapshot: {saved.failed}"] if saved and saved.failed else []),
             *(f"{name} was to join anew, and did not: {why}" for name, why in failed.items()),
@@ -322,7 +339,7 @@ def _given_up(journal: Journal) -> list[str]:
     return [f"given up, and kept in the old data: {difference}" for difference in audit.differ]
 
 
-def _not_ready(journal: Journal) -> list[str]:
+def not_ready(journal: Journal) -> list[str]:
     """The API servers that came back, but do not serve, and what another run keeps stopped."""
     back = [start_services.STEP.of(journal, host.name) for host in journal.plan.hosts]
     joined = [join_anew.STEP.of(journal, member.name) for member in journal.plan.members if member.rejoins]

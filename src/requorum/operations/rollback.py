@@ -44,6 +44,7 @@ def roll_back(
     """
     with recover.opened(run, at, without) as journal, recover.by_state(journal):
         assert journal.connections is not None
+        recover.gate_recovery(journal)
         if journal.state == journals.ROLLED_BACK:
             raise UsageError(f"run {run} was rolled back already", hint=wayout.hint(journal))
         context = Context(

@@ -8,6 +8,7 @@ from functools import partial
 from pathlib import Path
 
 from requorum.deployments import kinds
+from requorum.deployments.runnames import is_power_run
 from requorum.errors import Refused, RequorumError, Unreachable, UsageError
 from requorum.hosts import files, setaside
 from requorum.hosts.connection import Connections
@@ -80,6 +81,7 @@ def clean_up(run: str, at: Where, operator: Operator, *, without: Sequence[str] 
         if rolled_back:
             _gate_old_data(journal, members, journal.connections)
         what = "what it had restored" if rolled_back else "the old data"
+        what = "its folders on the hosts" if journal.plan.switches else what
         operator.gate(f"This removes {what} and the run's snapshots for good.", journal.plan.cluster)
         if not (journal.folder / "plan.json").exists():
             raise UsageError(f"there is no run {run} here")
@@ -123,9 +125,11 @@ def _gate_members(journal: Journal, members: Sequence[PlanMember], connections: 
         if kinds.of(member.deployment).fenced_by(host, member.deployment) == journal.plan.run:
             raise Refused(
                 f"{member.name} is still fenced by this run ({member.why or 'left behind'})",
-                hint="its disk may be all there is: replace the member, or roll back, before cleaning up",
+                hint=wayout.hint(journal)
+                if journal.plan.switches
+                else "its disk may be all there is: replace the member, or roll back, before cleaning up",
             )
-        if held := lock.read(host, member):
+        if (held := lock.read(host, member)) and not (is_power_run(held["run"]) and lock.abandoned(host, member, held)):
             other = shlex.quote(str(held.get("run")))
             raise Refused(
                 f"{member.name} is locked by run {other}", hint=f"requorum resume {other}, or requorum rollback {other}"

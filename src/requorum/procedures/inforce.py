@@ -6,10 +6,9 @@ changed what is true. The journal keeps the decision, so that a run which is tak
 """
 
 from dataclasses import dataclass, replace
-from typing import Literal
 
 from requorum.procedures import make
-from requorum.procedures.values import MemberRole, Phase, Plan
+from requorum.procedures.values import MemberRole, Phase, Plan, PlanKind
 from requorum.verdict.values import Source
 
 
@@ -27,7 +26,7 @@ class Role:
 class Decision:
     """What the last look decided. ``weaker`` is what of it is less than the operator had agreed to before."""
 
-    kind: Literal["start as is", "rebuild", "replace member"]
+    kind: PlanKind
     summary: str
     proof: tuple[str, ...]
     source: Source | None

@@ -9,7 +9,7 @@ from requorum.etcd.versions import minor_of, numbers
 from requorum.procedures import gates, rejoining
 from requorum.procedures.values import Phase, Plan, PlanHost, PlanMember, Step, StepKind, images_of
 from requorum.survey.evidence import Binaries, DbEvidence, MemberConfig, MemberEvidence, Place, Survey, Unknown
-from requorum.verdict import around, values, versions
+from requorum.verdict import around, poweroff, values, versions
 from requorum.verdict.basis import start_loss
 from requorum.verdict.identity import identities
 from requorum.verdict.values import Source, Verdict
@@ -278,7 +278,7 @@ def new_plan(
         loss_at_most=0,
         powered_off=powered_off,
         phases=(),
-        warnings=_left_alone(survey),
+        warnings=(*_left_alone(survey), *filter(None, [poweroff.left_cordoned(survey)])),
         dangers=tuple(
             f"{finding.subject}: {finding.text}" for finding in verdict.findings if finding.level == "danger"
         ),

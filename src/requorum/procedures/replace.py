@@ -145,6 +145,15 @@ def _departing(plan: Plan) -> tuple[None, ...]:
     return (None,) if plan.replaces else ()
 
 
+def _is_corrupt(survey: Survey, member: MemberEvidence, listed: Sequence[Peer]) -> bool:
+    """Whether a CORRUPT alarm stands, and a majority has one hash where this member has another."""
+    answers = {one.name: one.live for one in survey.members if isinstance(one.live, LiveEvidence)}
+    own = answers.pop(member.name).hash
+    others = [live.hash for live in answers.values() if live.hash != own and live.hash.split()[1:] == own.split()[1:]]
+    alarmed = any("CORRUPT" in error for live in answers.values() for error in live.errors)
+    return alarmed and any(2 * others.count(digest) > len(listed) for digest in others)
+
+
 def serves(member: MemberEvidence) -> bool:
     """Whether a member votes, has a leader and answers."""
     return isinstance(member.live, LiveEvidence) and bool(member.live.leader) and not member.live.learner
@@ -232,7 +241,7 @@ def _gate(
             hint="let it be promoted, or remove it, first",
         )
     here = next((member for member in survey.members if member.name == name), None)
-    if here is not None and serves(here):
+    if here is not None and serves(here) and not _is_corrupt(survey, here, listed):
         raise Refused(f"{name} serves and has a leader: there is nothing to replace", hint=_NEVER)
     if not target.reachable or isinstance(target.config, Unknown) or isinstance(target.place, Unknown):
         why = next((part.unknown for part in (target.config, target.place) if isinstance(part, Unknown)), "unreachable")

@@ -1,9 +1,11 @@
 """What a plan is made of: frozen, versioned, serialisable. A step is its kind and its member; all else is the plan's."""
 
+from collections.abc import Collection
 from dataclasses import dataclass
 from typing import Literal
 
 from requorum.survey.evidence import HERE, Address, Binaries, ControlPod, Deployment, MemberConfig, Place, Service
+from requorum.survey.poweroff_values import PowerOff
 from requorum.verdict.values import Source
 
 StepKind = Literal[
@@ -34,13 +36,26 @@ StepKind = Literal[
     "promote",
     "unpin images",
     "unlock",
+    "back up",
+    "cordon",
+    "drain",
+    "stop controllers",
+    "stop apiservers",
+    "stop kubelets",
+    "settle",
+    "stop etcd",
+    "certify",
+    "switch on",
+    "prove return",
+    "uncordon",
+    "wait for workloads",
 ]
 
 
 MemberRole = Literal["restore", "start", "leave fenced", "keep", "replace", "left out"]
 
 
-PlanKind = Literal["start as is", "rebuild", "replace member"]
+PlanKind = Literal["start as is", "rebuild", "replace member", "shutdown", "startup"]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -53,6 +68,34 @@ class PlanHost:
     address: Address = HERE
     services: tuple[Service, ...] = ()
     pods: tuple[ControlPod, ...] = ()
+
+    def running(self, programs: Collection[str]) -> tuple[list[Service], list[ControlPod]]:
+        """The units and the pods that run one of these programs."""
+        units = [service for service in self.services if service.unit.removesuffix(".service") in programs]
+        return units, [pod for pod in self.pods if pod.program in programs]
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Power:
+    """What only a shutdown or a startup has. The first six are the operator's options: ``drain`` is its limit in seconds (0: no
+    node is drained), ``kubeconfig`` a file on the operator's machine. ``ready_seconds`` is how long nodes are
+    waited for, and then workloads. ``serial`` is that of the certificate that a shutdown writes, ``certificate``
+    what a startup is held against. ``not_stopped`` are hosts or members of which something runs, or may, that a
+    shutdown cannot stop."""
+
+    drain: float = 0.0
+    hold: bool = False
+    poweroff: bool = False
+    suspend: bool = False
+    force: bool = False
+    kubeconfig: str = ""
+    ready_seconds: float = 180.0
+    snapshot: bool = False
+    cordon: bool = False
+    workers: tuple[PlanHost, ...] = ()
+    not_stopped: tuple[str, ...] = ()
+    serial: int = 0
+    certificate: PowerOff | None = None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -160,6 +203,12 @@ class Plan:
     only_read: tuple[PlanMember, ...] = ()
     full: bool = False
     lost: str = ""
+    power: Power = Power()
+
+    @property
+    def switches(self) -> bool:
+        """Whether it only switches the cluster off or on: no data is moved, and no configuration changed."""
+        return self.kind in ("shutdown", "startup")
 
     @property
     def adds_member(self) -> bool:

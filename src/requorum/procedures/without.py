@@ -18,6 +18,8 @@ def without(plan: Plan, hosts: Mapping[str, str]) -> Plan:
         for member in plan.members
     )
     warnings = [_warning(member) for member in gone]
+    if plan.switches:
+        warnings = [f"{host} was left out: what runs there was not stopped" for host in hosts]
     return replace(plan, members=members, warnings=tuple(dict.fromkeys((*plan.warnings, *warnings))))
 
 
@@ -43,7 +45,7 @@ def refusal(plan: Plan, hosts: Collection[str], *, moved: bool, led: bool) -> st
     left = [member for member in run if member.host not in hosts and member.role != "left out"]
     names = ", ".join(member.name for member in run if member not in left)
     every = len(run) + len(_down_before(plan))
-    if len(left) * 2 <= every:
+    if len(left) * 2 <= every and not (plan.switches and left):
         return f"without {names} only {len(left)} of {every} members are left, which is no majority"
     if plan.adds_member and not led and plan.replaced.host in hosts:
         return f"{plan.replaced.name} is the member that is replaced"

@@ -42,7 +42,8 @@ def way_out(alarms: Sequence[Alarm], names: Mapping[int, str], etcdctl: str, rev
         )
     if alarms:
         return (
-            f"etcd refuses every write: {_raised(alarms, names)}, a db has used up its quota. Type, in this order: "
+            f"etcd refuses every write: {_raised(alarms, names)}, a db has used up its quota. requorum maintain "
+            f"makes room; or type, in this order: "
             f"{etcdctl} compact {revision} ; {etcdctl} defrag --cluster ; {etcdctl} alarm disarm . If the alarm comes back, "
             f"raise quota-backend-bytes, restart the members one after the other, and disarm it again"
         )

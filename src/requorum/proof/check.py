@@ -1,12 +1,12 @@
 """Could this cluster be recovered right now, and is it well? What a survey of a live cluster says, judged. Pure."""
 
 from collections.abc import Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Literal
 
 from requorum.etcd import versions
 from requorum.inventory.inventory import Accepted
-from requorum.proof import advice
+from requorum.proof import advice, standing
 from requorum.proof.prove import Proof, Row
 from requorum.survey.evidence import Binaries, LiveEvidence, MemberConfig, MemberEvidence, Place, Survey, Unknown
 from requorum.verdict.values import Finding, Level, Verdict
@@ -15,6 +15,8 @@ State = Literal["ok", "warning", "critical"]
 QUOTA_WARNING = 0.8
 COPIES = 3
 """A recovery needs room for so many copies of the db: the bench's, the snapshot, the restored one."""
+RENEW = " (kubeadm certs renew all; Kubespray: cluster.yml -e force_etcd_cert_refresh=true)"
+_MENDS = {"certificates": RENEW, "clocks": " (chronyc tracking tells why, chronyc makestep sets it)"}
 NEW = (
     "initial-cluster-state is new: a member whose data dir is ever wiped, or not mounted, may found an empty cluster instead "
     "of refusing to start; requorum harden sets it to existing"
@@ -46,9 +48,15 @@ def judge(
     fault: str,
     level: Level = "danger",
     accepted: Sequence[Accepted] = (),
+    more: Sequence[Finding] = (),
 ) -> Check:
-    """``proof`` is the comparison of the members that serve, ``fault`` why there is none, and ``level`` how bad that is."""
-    findings = [finding for finding in verdict.findings if "they may change while they are read" not in finding.text]
+    """``proof`` is the comparison of the members that serve, ``fault`` why there is none, and ``level`` how bad that is. ``more``
+    is what no survey tells."""
+    findings = [
+        replace(finding, text=finding.text + _MENDS.get(finding.name, ""))
+        for finding in verdict.findings
+        if "they may change while they are read" not in finding.text
+    ]
     wrong: list[tuple[Level, str]] = [(level, fault), ("danger", proof.refuses_writes if proof else "")]
     first = [Finding(level=how, subject="cluster", text=text) for how, text in wrong if text]
     findings = [*first, *advice.about_quorum(survey, verdict, fault if level == "danger" else ""), *findings]
@@ -65,7 +73,7 @@ def judge(
                 name="initial-cluster-state",
             )
         )
-    findings, silenced = without_accepted(findings, accepted)
+    findings, silenced = without_accepted([*findings, *more, *standing.findings(survey)], accepted)
     state = state_of(findings)
     worst = next(
         (finding for finding in findings if finding.level == ("danger" if state == "critical" else "warning")), None
@@ -122,7 +130,7 @@ def _member(member: MemberEvidence, survey: Survey) -> list[Finding]:
     if isinstance(config, MemberConfig):
         db = getattr(member.db, "file_size", 0)
         if db > QUOTA_WARNING * config.quota:
-            say("quota", f"its db is {db >> 20} MiB of a quota of {config.quota >> 20} MiB: compact, defragment")
+            say("quota", f"its db is {db >> 20} MiB of a quota of {config.quota >> 20} MiB: requorum maintain")
         if isinstance(place, Place) and place.free < COPIES * db:
             say("room", f"{place.free >> 20} MiB free beside the data: a recovery needs {COPIES * db >> 20} MiB")
     if isinstance(place, Unknown) and member.reachable:
@@ -142,7 +150,7 @@ def _member(member: MemberEvidence, survey: Survey) -> list[Finding]:
                 f"it answers at {config.endpoint}, and its configuration says {member.live.next_at}: changed since its start?",
             )
         if member.live.learner:
-            say("learner", "it is a learner still: promote it (etcdctl member promote)")
+            say("learner", f"it is a learner still: promote it (etcdctl member promote {member.live.member_id:x})")
     if isinstance(member.tools, Binaries) and not member.tools.can_bump:
         say(
             "no-revision-bump",

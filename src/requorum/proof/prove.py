@@ -67,13 +67,14 @@ class Row:
     applied: int
     revision: int
     errors: tuple[str, ...]
+    db_in_use: int = 0
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Proof:
     """What was found. ``hash`` is the same on every member at ``revision``, and empty where they serve different data;
     ``warnings`` are what is left to do, ``notes`` what may hinder Kubernetes' return. ``refuses_writes`` says why, and the way
-    out; it is empty where no alarm stands."""
+    out; it is empty where no alarm stands. The history is ``compacted`` up to that revision, if it is above 0."""
 
     schema: Literal["requorum/Proof/v1"] = "requorum/Proof/v1"
     cluster_id: str
@@ -84,6 +85,7 @@ class Proof:
     warnings: tuple[str, ...]
     notes: tuple[str, ...] = ()
     refuses_writes: str = ""
+    compacted: int = 0
 
 
 class NotHealthy(RequorumError):
@@ -132,14 +134,15 @@ def compare(
         low = next(row for row in rows if row.revision == revision)
         raise RequorumError(f"{low.member} is at revision {revision}, at least {least_revision} was predicted")
     voting = [asked for asked, row in zip(members, rows, strict=True) if not row.learner]  # a learner gives no hash
-    digest = _equal_hash(voting, revision, max(row.db_size for row in rows))
-    raised = alarms.read(_ask(voting[0], ["alarm", "list"]))
+    digest, compacted = _equal_hash(voting, revision, max(row.db_size for row in rows))
+    raised = alarms.read(ask(voting[0], ["alarm", "list"]))
     names = {peer.id: peer.name for listed in lists for peer in listed or ()}
     etcdctl = " ".join(["etcdctl", *voting[0].flags])
     return Proof(
         cluster_id=f"{int(statuses[0]['header']['cluster_id']):x}",
         revision=revision,
         hash=digest,
+        compacted=compacted,
         rows=rows,
         alarms=tuple(sorted({alarm.kind for alarm in raised})),
         warnings=(*behind, *gathered.absent(statuses, lists, later), *gathered.elsewhere(members, statuses, lists)),
@@ -162,7 +165,8 @@ def unequal(members: Sequence[Asked], why: str) -> Proof:
     )
 
 
-def _ask(member: Asked, words: Sequence[str], seconds: float = CALL_SECONDS) -> Any:
+def ask(member: Asked, words: Sequence[str], seconds: float = CALL_SECONDS) -> Any:
+    """What etcdctl answers as JSON; raises RequorumError."""
     try:
         return member.host.call(client.ctl_json, member.tools, member.flags, words, seconds=seconds)
     except programs.ProgramError as err:
@@ -173,8 +177,18 @@ def _ask(member: Asked, words: Sequence[str], seconds: float = CALL_SECONDS) -> 
         raise RequorumError(f"{member.name} does not answer: {programs.last_line(err.detail) or err}") from err
 
 
+def tell(member: Asked, *words: str, seconds: float = CALL_SECONDS, hint: str = "") -> str:
+    """What etcdctl prints of a command that has no JSON; raises RequorumError."""
+    argv = [member.tools.etcdctl, *member.flags, f"--command-timeout={seconds:.0f}s", *words]
+    try:
+        return member.host.call(programs.run, argv, seconds=seconds + 5, env={"ETCDCTL_API": "3"}).out
+    except programs.ProgramError as err:
+        said = programs.last_line(err.detail) or err
+        raise RequorumError(f"{member.name}: etcdctl {' '.join(words)}: {said}", hint=hint) from err
+
+
 def _status(member: Asked) -> dict[str, Any]:
-    answer = _ask(member, ["endpoint", "status"])
+    answer = ask(member, ["endpoint", "status"])
     try:
         status: dict[str, Any] = answer[0]["Status"]
         int(status["header"]["revision"])
@@ -183,9 +197,9 @@ def _status(member: Asked) -> dict[str, Any]:
     return status
 
 
-def _hash(member: Asked, revision: int, size: int) -> tuple[int, int]:
+def hash_at(member: Asked, revision: int, size: int) -> tuple[int, int]:
     """Hash and compact revision at a revision. etcd reads its whole db for that, which has ``size`` bytes."""
-    answer = _ask(member, ["endpoint", "hashkv", f"--rev={revision}"], seconds_for(size))
+    answer = ask(member, ["endpoint", "hashkv", f"--rev={revision}"], seconds_for(size))
     try:
         body = answer[0]["HashKV"]
         return int(body["hash"]), int(body.get("compact_revision", 0))
@@ -210,6 +224,8 @@ def wait_healthy(member: Asked, dead: Dead, seconds: float = HEALTH_SECONDS) -> 
             reason = _reads(member)
             if not reason:
                 return
+            if ready and metrics.WANTS_USER in reason:
+                return  # whoever asks it next is told so
         if listens and _serves_all_the_same(member):
             return
         if time.monotonic() > deadline:
@@ -272,6 +288,7 @@ def _row(member: Asked, status: dict[str, Any]) -> Row:
         id=f"{int(header['member_id']):x}",
         version=str(status.get("version", "")),
         db_size=int(status.get("dbSize", 0)),
+        db_in_use=int(status.get("dbSizeInUse", 0)),
         leader=int(status.get("leader", 0)) == int(header["member_id"]),
         learner=bool(status.get("isLearner", False)),
         term=int(status.get("raftTerm", 0)),
@@ -287,7 +304,7 @@ def _listed(member: Asked, status: dict[str, Any]) -> tuple[Peer, ...] | None:
     if status.get("isLearner"):
         return None
     try:
-        return live.peers_of(_ask(member, ["member", "list"]))
+        return live.peers_of(ask(member, ["member", "list"]))
     except (AttributeError, KeyError, TypeError, ValueError) as err:
         raise RequorumError(f"{member.name}: its list of members cannot be read: {err!r}") from err
 
@@ -333,11 +350,12 @@ def _come_to_one(members: Sequence[Asked], first: list[dict[str, Any]]) -> tuple
         statuses = at_once(_status, members)
 
 
-def _equal_hash(members: Sequence[Asked], revision: int, size: int) -> str:
-    """The hash at one revision, the same on every member; waits only for compactions to become the same."""
+def _equal_hash(members: Sequence[Asked], revision: int, size: int) -> tuple[str, int]:
+    """The hash at one revision and the compact revision, the same on every member; waits only for compactions to
+    become the same."""
     deadline = time.monotonic() + SETTLE_SECONDS
     while True:
-        answers = at_once(lambda member: _hash(member, revision, size), members)
+        answers = at_once(lambda member: hash_at(member, revision, size), members)
         hashes = {member.name: answer for member, answer in zip(members, answers, strict=True)}
         if len({compacted for _, compacted in hashes.values()}) == 1:
             break
@@ -351,4 +369,4 @@ def _equal_hash(members: Sequence[Asked], revision: int, size: int) -> str:
             f"the members differ: they hold different data at revision {revision}: {seen}",
             hint=f"{KEEP}; requorum rollback RUN puts back what was there before a recovery",
         )
-    return f"{digests.pop():x}"
+    return f"{digests.pop():x}", answers[0][1]

@@ -21,9 +21,9 @@ def refuse_living(context: Context, members: Sequence[PlanMember], changed: str 
     """Raise Refused when one of these members answers with a leader; nothing once the run has moved or started any.
 
     ``changed`` says what this run may have stopped already, empty for nothing.
-    A replacement happens while the cluster lives: its plan is not looked at.
+    A replacement and a shutdown happen while the cluster lives: their plans are not looked at.
     """
-    if context.plan.kind == "replace member" or context.data_moved or not members:
+    if context.plan.kind == "replace member" or context.plan.switches or context.data_moved or not members:
         return
     answers = at_once(lambda member: _leads(context, member), members)
     alive = [member.name for member, answer in zip(members, answers, strict=True) if answer]

@@ -1,5 +1,7 @@
 """What every step is given: the plan, the journal, the hosts, and a way to ask the operator."""
 
+import math
+import time
 from collections.abc import Callable, Mapping
 from concurrent.futures import Future
 from dataclasses import dataclass, field
@@ -12,9 +14,10 @@ from requorum.etcd.binaries import Binaries
 from requorum.hosts import files, memberfiles, processes
 from requorum.hosts.connection import Connection, Connections
 from requorum.procedures.values import Part, Plan, PlanMember, Step, parts_of, trees_of, work_of
-from requorum.proof.prove import Asked
+from requorum.proof.prove import HEALTH_SECONDS, Asked
 from requorum.run import hanging
 from requorum.run.journal import Journal
+from requorum.survey import at_hand
 from requorum.verdict.values import Source
 
 
@@ -27,7 +30,8 @@ class Context:
     one has moved data, or started a member. ``yes``: nobody is asked, so nothing is done but what was agreed to before.
     ``programs`` are etcd's programs on this machine: members here run with them, and hosts that lack etcd's programs are
     brought them. ``behind`` are runs that follow this one at once, and bring back what both have stopped. ``waiting``: since when
-    threads of etcd wait for their disk (:mod:`requorum.run.hanging`).
+    threads of etcd wait for their disk (:mod:`requorum.run.hanging`). ``deadline``: when a shutdown must have stopped etcd, on
+    the monotonic clock.
     """
 
     journal: Journal
@@ -40,6 +44,7 @@ class Context:
     data_moved: bool = False
     yes: bool = False
     epoch: int = 1
+    deadline: float = math.inf
     behind: tuple[str, ...] = ()
     saving: "list[Future[None]]" = field(default_factory=list)
     waiting: dict[str, float] = field(default_factory=dict)
@@ -92,7 +97,18 @@ class Context:
 
     def asked_of(self, member: PlanMember) -> Asked:
         """How a member is asked: on its own host, with its own certificates."""
-        return Asked(host=self.host(member), tools=self.tools(member), config=member.config)
+        inside = self.plan.switches and member.bring_tools and member.deployment.image
+        tools = self._in_container(member) if inside else self.tools(member)
+        return Asked(host=self.host(member), tools=tools, config=member.config)
+
+    def _in_container(self, member: PlanMember) -> Binaries:
+        """The programs of a member's own container, once that runs: who only asks it needs no copy of them."""
+        deadline = time.monotonic() + HEALTH_SECONDS
+        while not isinstance(found := at_hand.find(self.host(member), member.deployment, member.config), Binaries):
+            time.sleep(1)
+            if (why := self.dead(member.config)) or time.monotonic() > deadline:
+                raise RequorumError(f"{member.name} does not run: {why or 'its container has not started'}")
+        return found
 
     def dead(self, config: MemberConfig) -> str:
         """Why a member that was started does not run any more; empty while it does. Whoever waits for one asks this, so a Ctrl-C

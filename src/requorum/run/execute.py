@@ -83,7 +83,7 @@ async def _end_when_interrupted(context: Context) -> None:
     killed at any point, and done again."""
     while True:
         await anyio.sleep(INTERRUPT_SECONDS)
-        if context.interrupted():
+        if context.interrupted() and time.monotonic() < context.deadline:  # after it, they are the last resort's
             await anyio.to_thread.run_sync(at_once, partial(_end_programs, context), context.members)
 
 

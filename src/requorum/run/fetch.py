@@ -91,7 +91,8 @@ def _too_few(plan: Plan, knowing: Sequence[Told], members: Sequence[Told], conne
 
 def _without_ways(plan: Plan) -> Plan:
     """A plan as every machine that leads its run has it: each reaches the hosts in its own way."""
-    return replace(plan, hosts=tuple(replace(host, address=HERE) for host in plan.hosts), tools="")
+    hosts = tuple(replace(host, address=HERE) for host in plan.hosts)
+    return replace(plan, hosts=hosts, tools="", power=replace(plan.power, workers=(), kubeconfig=""))
 
 
 def _reached_by(plan: Plan, inventory: Inventory) -> Plan:
@@ -106,7 +107,14 @@ def _reached_by(plan: Plan, inventory: Inventory) -> Plan:
             hint="take it up with the inventory that it was begun with",
         )
     reached = tuple(replace(hosts.get(name, PlanHost(name=name)), address=addresses[name]) for name in names)
-    return replace(plan, hosts=reached)
+    return replace(
+        plan, hosts=reached, power=replace(plan.power, workers=workers_of(inventory) if plan.switches else ())
+    )
+
+
+def workers_of(inventory: Inventory) -> tuple[PlanHost, ...]:
+    """An inventory's workers, for a plan."""
+    return tuple(PlanHost(name=host.name, roles=host.roles, address=host.address) for host in inventory.workers)
 
 
 def _as_told(plan: Plan, answers: Sequence[Told], programs: str) -> Plan:
@@ -166,6 +174,14 @@ def _runs_on(host: Host, connection: Connection) -> dict[str, str]:
             if journals.is_run_name(name) and connection.call(files.there, work / name / "plan.json"):
                 states[name] = state_on(connection, work / name)
     return states
+
+
+def is_over(connections: Connections, members: Sequence[PlanMember], run: str) -> bool:
+    """Whether a run has ended, as most members' hosts tell."""
+    if not journals.is_run_name(run):
+        return False
+    states = at_once(lambda one: state_on(connections[one.host], Path(one.place.work) / run), members)
+    return 2 * sum(state in (journals.FINISHED, journals.ROLLED_BACK) for state in states) > len(states)
 
 
 def state_on(connection: Connection, folder: Path) -> str:

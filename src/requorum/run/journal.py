@@ -57,7 +57,7 @@ class Journal:
     ``plan`` is the one in force: what the operator ``agreed`` to, until the fenced disks were read again. ``absent`` are hosts
     that cannot be asked now, and why; ``left_out`` those without which the run goes on for good. ``operators`` says when each
     ``user@machine`` first wrote to it, ``reached`` when each kind of event first came. ``discarded`` are the writes that a
-    rollback was allowed to take out of service.
+    rollback was allowed to take out of service. ``successor`` is the run that has taken this one over, and so ended it.
     """
 
     folder: Path
@@ -69,6 +69,7 @@ class Journal:
     state: str = ""
     last_sign: str = ""
     discarded: int = 0
+    successor: str = ""
     operators: dict[str, str] = field(default_factory=dict)
     reached: dict[str, str] = field(default_factory=dict)
     absent: dict[str, str] = field(default_factory=dict)
@@ -108,6 +109,14 @@ class Journal:
         at_once(keep, [holder for holder in self.plan.members if not here_only and member in ("", holder.name)])
         self._take(line)
 
+    def succeed(self, earlier: str, member: PlanMember) -> None:
+        """Write into the journal of a shutdown or a startup that this run has taken it over; the same line on every host."""
+        line = {"at": self.plan.made, "event": FINISHED, "step": "", "member": "", "successor": self.plan.run}
+        raw = json.dumps(line, separators=(",", ":")).encode() + b"\n"
+        if host := self.host_of(member):
+            host.call(linefile.append_if_there, _beside(member, earlier), raw)
+        linefile.append_if_there(self.folder.with_name(earlier) / self.path.name, raw)
+
     def host_of(self, member: PlanMember) -> Connection | None:
         """The way to a member's host; None where it cannot be asked, or is another machine and no connection was made."""
         if member.host in self.absent:
@@ -124,7 +133,7 @@ class Journal:
     def reserve(self) -> None:
         """Keep room for the rest of the run."""
         try:
-            linefile.reserve(self.path, ROOM)
+            linefile.reserve(self.path, ROOM // 32 if self.plan.switches else ROOM)
         except OSError as err:
             raise _not_kept(self.path, err) from err
 
@@ -149,6 +158,7 @@ class Journal:
             self.discarded = line["writes"]
         elif event in _ONE_WAY:
             self.state = max(self.state, str(event), key=_ONE_WAY.index)
+            self.successor = str(line.get("successor", self.successor))
 
     def _settle(self) -> None:
         """Put what was decided last in force."""

@@ -3,6 +3,9 @@
 Locks do not expire (clocks lie after a power cut). A run whose process is certainly gone may take its own lock again;
 anything else wants ``--take-over``, which raises the epoch, and every step looks at the epoch before it acts. Certain is what
 can be seen: there is no such process in this pid namespace of this machine, or the machine was booted since.
+
+A shutdown or a startup moves no data, and must not need an operator after the power has failed under it: its lock is anybody's
+who finds that no connection of it is left on the host.
 """
 
 import getpass
@@ -14,8 +17,9 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
+from requorum.deployments.runnames import SHUTDOWN, is_power_run
 from requorum.errors import Locked, RequorumError
-from requorum.hosts import files
+from requorum.hosts import busy, files
 from requorum.hosts.connection import Connection
 from requorum.procedures.values import PlanMember
 from requorum.run import journal
@@ -25,6 +29,10 @@ _LOOK = "find out whether a run is in progress (requorum runs); if none is, remo
 
 BUSY = "busy"
 """Beside the lock: held by whatever acts on that host, so that a dropped connection's work is waited for."""
+
+
+class InUse(Locked):
+    """held by a run that is no shutdown"""
 
 
 def me(run: str, epoch: int) -> dict[str, Any]:
@@ -125,34 +133,55 @@ def take(
     take_over: bool = False,
     command: str = "resume",
     over: Callable[[str], bool] = lambda _run: False,
-) -> None:
+) -> str:
     """Take the lock; raises Locked when another run, or another process of this run, holds it, OSError when the disk cannot be
     written to and nobody does. ``command`` is what the operator typed; ``over`` tells of a run whether it has ended: it leaves
-    its lock on a host that was gone by then."""
+    its lock on a host that was gone by then. Returns the shutdown or startup that it was taken from, if any."""
     if not read(host, member):
         host.call(files.make_dir, path_of(member).parent)
+        if is_power_run(run) and not (take_over or host.bare) and (other := host.call(busy.hold, _busy(member))):
+            if held := read(host, member):
+                raise of_another(host, member, held)
+            raise InUse(f"another command is at work on {member.name}: {other}", hint="let it end first: requorum runs")
         if host.call(files.create_exclusively, path_of(member), json.dumps(me(run, epoch)).encode()):
-            return
+            return ""
     held = read(host, member)
-    if held.get("run") == run:
-        if _mine(held):
-            return
-        _gate_own(held, run, take_over=take_over, command=command)
-    elif not over(str(held.get("run"))):
-        raise _of_another(host, member, held)
+    holder = str(held.get("run"))
+    if holder == run and _mine(held):
+        return ""
+    free = is_power_run(holder) and (take_over or abandoned(host, member, held))
+    if holder == run:
+        _gate_own(held, run, take_over=take_over or free, command=command)
+    elif not free and not over(holder):
+        raise of_another(host, member, held)
     new = json.dumps(me(run, max(epoch, int(held.get("epoch", 0)) + 1))).encode()
     host.call(files.write_durably, path_of(member), new)
+    return holder if free and holder != run else ""
+
+
+def abandoned(host: Connection, member: PlanMember, held: dict[str, Any]) -> bool:
+    """Whether a lock's holder is gone, or has no connection to the host; then this one has taken the place of that."""
+    alone = not host.bare and host.call(busy.hold, _busy(member)) is None
+    if alone:
+        act_alone(host, member)
+    return alone or _gone(held)
+
+
+def _busy(member: PlanMember) -> str:
+    return str(path_of(member).with_name(BUSY))
 
 
 def gate_free(host: Connection, member: PlanMember, run: str) -> None:
     """Raise Locked where another run of this machine is at work on a member; a lock that some run left behind is none."""
     held = read(host, member)
     if held and held.get("run") != run and _by_this_machine(held) and not _gone(held):
-        raise _of_another(host, member, held)
+        raise of_another(host, member, held)
 
 
-def _of_another(host: Connection, member: PlanMember, held: dict[str, Any]) -> Locked:
-    return Locked(
+def of_another(host: Connection, member: PlanMember, held: dict[str, Any]) -> Locked:
+    """The error for a lock that another run holds."""
+    error = Locked if str(held.get("run")).endswith(SHUTDOWN) else InUse
+    return error(
         f"{member.name} is locked by run {held.get('run')} of {held.get('holder')} (pid {held.get('pid')})",
         hint=_way_out(host, member, str(held.get("run"))),
     )
@@ -160,7 +189,7 @@ def _of_another(host: Connection, member: PlanMember, held: dict[str, Any]) -> L
 
 def act_alone(host: Connection, member: PlanMember) -> None:
     """Wait for the work that an earlier connection of this run left behind on the host, and let no other begin any."""
-    host.hold(str(path_of(member).with_name(BUSY)))
+    host.hold(_busy(member))
 
 
 def _gate_own(held: dict[str, Any], run: str, *, take_over: bool, command: str) -> None:
@@ -179,6 +208,10 @@ def _way_out(host: Connection, member: PlanMember, run: str) -> str:
         return (
             f"nothing of that run lies there but its lock: if no host knows it ({resume} INVENTORY), and its process is gone: "
             f"{remove} on {member.host}"
+        )
+    if is_power_run(run):
+        return (
+            "let that run end; if its process is certainly gone: requorum startup --take-over, or shutdown --take-over"
         )
     where, run = "" if journal.known_here(run) else " -i INVENTORY", shlex.quote(run)
     return f"requorum resume {run}{where} goes on with it, requorum rollback {run}{where} undoes it"

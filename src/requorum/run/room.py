@@ -10,7 +10,7 @@ from pathlib import Path
 
 from requorum.deployments import kinds
 from requorum.errors import RequorumError
-from requorum.hosts import processes, programs
+from requorum.hosts import processes
 from requorum.procedures import configuration
 from requorum.procedures.values import PlanMember
 from requorum.proof import alarms, prove
@@ -41,7 +41,7 @@ def make(context: Context, members: Sequence[Asked], proof: Proof) -> tuple[str,
     if full := _full(context, proof.rows):
         if context.plan.kind != "replace member":
             last = proof.revision - 1  # some versions give no hash at the very revision to which they are compacted
-            _compact(speaker, last)
+            compact(speaker, last)
             done.append(f"its history up to revision {last} was compacted")
         after = [_defragmented(asked[row.member], row) for row in full]
         done += [
@@ -56,13 +56,18 @@ def make(context: Context, members: Sequence[Asked], proof: Proof) -> tuple[str,
             done.append(
                 f"{row.member}'s quota-backend-bytes was raised to {quota}: write that where its configuration is kept"
             )
-    _ctl(speaker, "alarm", "disarm")
-    # A lease goes through the log and the quota as any write does, and leaves no key and no revision behind.
-    _ctl(speaker, "lease", "grant", str(LEASE_SECONDS))
+    disarm(speaker)
     how = f" ({'; '.join(done)})" if done else ""
     return (
         f"a db had used up its quota, and etcd refused every write; it takes writes again{how}: find out what filled it",
     )
+
+
+def disarm(speaker: Asked) -> None:
+    """Take every alarm away; raises RequorumError unless a write is taken then."""
+    _ctl(speaker, "alarm", "disarm")
+    # A lease goes through the log and the quota as any write does, and leaves no key and no revision behind.
+    _ctl(speaker, "lease", "grant", str(LEASE_SECONDS))
 
 
 def _comes(context: Context, proof: Proof) -> bool:
@@ -83,9 +88,10 @@ def _full(context: Context, rows: Sequence[Row], share: float = FULL) -> list[Ro
     return full
 
 
-def _compact(speaker: Asked, revision: int) -> None:
+def compact(speaker: Asked, revision: int) -> None:
+    """Delete the history before a revision, and wait until this member has."""
     try:
-        _ctl(speaker, "compact", "--physical", str(revision))
+        _ctl(speaker, "compact", "--physical", str(revision), seconds=DEFRAG_SECONDS)
     except RequorumError as err:
         if "has been compacted" not in err.message:  # by an earlier try
             raise
@@ -131,11 +137,5 @@ def _wait_for_another(context: Context, member: PlanMember, before: set[int]) ->
 
 
 def _ctl(member: Asked, *words: str, seconds: float = prove.CALL_SECONDS) -> None:
-    argv = [member.tools.etcdctl, *member.flags, f"--command-timeout={seconds:.0f}s", *words]
-    try:
-        member.host.call(programs.run, argv, seconds=seconds + 5, env={"ETCDCTL_API": "3"})
-    except programs.ProgramError as err:
-        raise RequorumError(
-            f"{member.name}: etcdctl {' '.join(words)}: {programs.last_line(err.detail) or err}",
-            hint="the cluster refuses writes until its NOSPACE alarm is gone; a resume tries again",
-        ) from err
+    hint = "the cluster refuses writes until its NOSPACE alarm is gone; a resume tries again"
+    prove.tell(member, *words, seconds=seconds, hint=hint)

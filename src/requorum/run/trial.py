@@ -39,7 +39,7 @@ def try_disk(context: Context, member: PlanMember, room: int) -> None:
 def room_for(context: Context, member: PlanMember) -> int:
     """How many bytes a run will write on a member's disk until it is started, beside what lies there."""
     plan = context.plan
-    if member.role in ("leave fenced", "keep"):
+    if member.role in ("leave fenced", "keep") or plan.switches:
         return 0
     if member.role == "start":
         return member.place.used + START_BYTES

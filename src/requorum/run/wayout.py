@@ -42,6 +42,19 @@ def has_changed(journal: Journal) -> bool:
 
 def changed(journal: Journal) -> str:
     """What is and is not changed where a run stands."""
+    if journal.plan.switches:
+        done = [
+            phase.title for phase in journal.plan.phases[1:] if all(step.id in journal.done for step in phase.steps)
+        ]
+        settling = any(
+            step.kind == "settle" and step.id in journal.begun for phase in journal.plan.phases for step in phase.steps
+        )
+        shut = (
+            "; an etcd that still runs may be closed to other machines (ip rule del pref 7 opens it)"
+            if settling
+            else ""
+        )
+        return f"no member's data was changed; done so far: {'; '.join(done) or 'nothing'}{shut}"
     if journal.state == journals.ROLLING_BACK:
         return "nothing is lost: old and new data are both kept"
     if journal.state == journals.FINISHED:
@@ -83,7 +96,7 @@ def hint_votes(journal: Journal, gone: Collection[str] = ()) -> str:
 
 def hint_unbegun(plan: Plan, gone: Collection[str]) -> str:
     """What to type where hosts went before anything was changed, and their run with them; empty where the others are too few."""
-    if plan.kind == "replace member" or refusal(plan, gone, moved=False, led=False):
+    if plan.kind == "replace member" or plan.switches or refusal(plan, gone, moved=False, led=False):
         return ""
     off = "".join(f" --powered-off {host}" for host in gone)
     are = "is" if len(gone) == 1 else "are"
@@ -93,6 +106,8 @@ def hint_unbegun(plan: Plan, gone: Collection[str]) -> str:
 def hint(journal: Journal, gone: Collection[str] = (), unwritable: Collection[str] = ()) -> str:
     """The commands that work now, where some hosts are ``gone``; those of them that are ``unwritable`` answer all the same."""
     run, names = journal.plan.run, ", ".join(gone)
+    if journal.plan.switches:
+        return _hint_power(journal, gone)
     if journal.state == journals.ROLLING_BACK:
         return f"requorum rollback {run} goes on"
     if journal.state == journals.FINISHED:
@@ -119,3 +134,13 @@ def hint(journal: Journal, gone: Collection[str] = (), unwritable: Collection[st
         flags = "".join(f" --{'without' if host in unwritable else 'powered-off'} {host}" for host in gone)
         return f"{once}; else {back}, and requorum recover{flags} then begins anew with the others"
     return f"{once}; else {back}"
+
+
+def _hint_power(journal: Journal, gone: Collection[str]) -> str:
+    run = journal.plan.run
+    if journal.state:
+        return "requorum startup switches everything on, requorum shutdown off (with --poweroff the machines, too)"
+    others = f" ({' '.join(f'--without {host}' for host in gone)}: with the others)" if gone else ""
+    if journal.plan.kind == "startup":
+        return f"requorum resume {run} judges the disks again, and goes on{others}"
+    return f"requorum resume {run} goes on{others}, requorum rollback {run} switches everything back on"

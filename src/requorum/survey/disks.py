@@ -12,7 +12,7 @@ from typing import Any
 from requorum.etcdfiles import datadir, messages
 from requorum.etcdfiles.faults import EtcdFileError
 from requorum.etcdfiles.messages import Entry
-from requorum.etcdfiles.mvcc import dbfile, remnants, restored
+from requorum.etcdfiles.mvcc import dbfile, remnants, restored, usage
 from requorum.etcdfiles.mvcc.dbfile import DbFacts
 from requorum.etcdfiles.mvcc.records import States
 from requorum.etcdfiles.mvcc.remnants import Matched
@@ -440,3 +440,9 @@ def _replayed(
         writes=logs.runs_of(writes),
         doubts=doubts,
     )
+
+
+@within(1800.0)
+def read_usage(path: str) -> tuple[usage.Usage, ...]:
+    """What fills a db (:mod:`requorum.etcdfiles.mvcc.usage`)."""
+    return usage.usage_of(path)

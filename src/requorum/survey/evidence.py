@@ -12,6 +12,9 @@ from typing import Literal
 from requorum.deployments.config import MemberConfig as MemberConfig
 from requorum.deployments.config import Setting as Setting
 from requorum.deployments.process.values import ProcessDeployment as ProcessDeployment
+from requorum.deployments.runnames import SHUTDOWN as SHUTDOWN
+from requorum.deployments.runnames import STARTUP as STARTUP
+from requorum.deployments.runnames import is_power_run as is_power_run
 from requorum.deployments.staticpod.values import ControlPod as ControlPod
 from requorum.deployments.values import BY_HAND as BY_HAND
 from requorum.deployments.values import Deployment as Deployment
@@ -20,6 +23,7 @@ from requorum.etcdfiles.wal import waldir
 from requorum.hosts.address import HERE as HERE
 from requorum.hosts.address import Address as Address
 from requorum.survey.around_values import Around as Around
+from requorum.survey.poweroff_values import PowerOff
 
 SCHEMA = "requorum/Survey/v1"
 
@@ -410,7 +414,8 @@ class MemberEvidence:
     """What one member's disk, process and host say, or why they cannot say it. ``hindrance`` is what keeps it from running,
     other than its own files; ``absent``: no etcd is installed on its host. ``disk`` are its files as (machine, device,
     inode): two members that share one are one disk. ``unresolved`` are names of hosts in its configuration for which its own
-    host finds no address, ``still_at`` peer URLs that only the cluster knows it at, and that lead to its host all the same."""
+    host finds no address, ``still_at`` peer URLs that only the cluster knows it at, and that lead to its host all the same.
+    ``power_off`` is the certificate on its host, ``power_off_here`` the one on the operator's machine."""
 
     name: str
     host: str
@@ -434,6 +439,8 @@ class MemberEvidence:
     unresolved: tuple[str, ...] = ()
     still_at: tuple[str, ...] = ()
     around: Around | Unknown = Unknown(unknown="not looked for")
+    power_off: PowerOff | Unknown = Unknown(unknown="")
+    power_off_here: PowerOff | Unknown = Unknown(unknown="")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

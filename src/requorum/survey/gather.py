@@ -37,6 +37,7 @@ from requorum.survey import (
     looking,
     merging,
     places,
+    poweroff,
     restored,
     untied,
     without_python,
@@ -320,7 +321,7 @@ def survey_member(host: Host, connection: Connection, binaries: Binaries | None,
         )
         running = not isinstance(found_here.process, Unknown) and found_here.process.running
         return dataclasses.replace(
-            found_here,
+            poweroff.with_certificates(connection, found_here),
             hindrance="" if running else kinds.of(deployment).hindrance(connection, deployment),
             certificates=_certificates(connection, config),
             clock=connection.call(net.clock),

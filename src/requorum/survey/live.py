@@ -29,14 +29,15 @@ def answers(connection: Connection, url: str) -> bool:
 def where(connection: Connection, config: MemberConfig, binaries: Binaries, ports: Sequence[int]) -> str:
     """The endpoint at which a running member answers. Where its settings were changed since it started, that is another of the
     ``ports`` that it listens on, and somebody else may answer at the one that they name now."""
-    if (not ports or _port(config.endpoint) in ports) and answers(connection, config.endpoint):
+    if (not ports or port_of(config.endpoint) in ports) and answers(connection, config.endpoint):
         return config.endpoint
     tried = (replace(config, endpoint=url) for url in _other_urls(config, ports))
     found = (one.endpoint for one in tried if isinstance(ask(connection, one, binaries), LiveEvidence))
     return next(found, config.endpoint)
 
 
-def _port(url: str) -> int:
+def port_of(url: str) -> int:
+    """The port of a client URL; 0 where it is no URL."""
     try:
         return urlsplit(url).port or 2379
     except ValueError:

@@ -13,7 +13,7 @@ from requorum.survey.evidence import (
     Survey,
     Unknown,
 )
-from requorum.verdict import around, hazards, versions
+from requorum.verdict import around, hazards, poweroff, versions
 from requorum.verdict.membership import Electorate
 from requorum.verdict.startasis import why_not
 from requorum.verdict.values import Finding
@@ -90,7 +90,7 @@ def _host_findings(survey: Survey) -> list[Finding]:
 
 
 def member_findings(survey: Survey, cluster: Electorate) -> list[Finding]:
-    out = [*_host_findings(survey), *around.findings(survey)]
+    out = [*_host_findings(survey), *around.findings(survey), *poweroff.findings(survey)]
     out += [*hazards.findings(survey), *versions.upgrades(survey, cluster.counted)]
     if faults := known_faults(survey.etcd_version):
         version = survey.etcd_version

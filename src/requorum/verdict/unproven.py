@@ -8,7 +8,7 @@ from typing import Literal
 from requorum.survey.around_values import CUT_OFF_LOG, Around
 from requorum.survey.evidence import DbEvidence, Fork, LogEvidence, MemberEvidence, VoterSet
 from requorum.survey.lineage import fork_of
-from requorum.verdict import alone
+from requorum.verdict import alone, poweroff
 from requorum.verdict.identity import member_id
 from requorum.verdict.membership import Electorate
 from requorum.verdict.witnesses import enough, majority, may_have_reached, needed, read_to_end, runs_now
@@ -230,7 +230,7 @@ def own_words(cluster: Electorate, what: Literal["index", "revision"]) -> tuple[
     """How far the members that count had come, by what their etcds wrote in their own logs since they were started last, and
     whose words those are; 0 where none says anything. One that runs has gone on since its files were read; one that was made
     anew in its first term has not been started since, and one that wrote under another id was another member then (a recovery
-    that was rolled back)."""
+    that was rolled back). A power-off certificate in force counts as their word."""
     found = [
         (getattr(member.around.written, what), f"{member.name}'s etcd ({member.around.written.where})")
         for member in cluster.counted
@@ -241,4 +241,8 @@ def own_words(cluster: Electorate, what: Literal["index", "revision"]) -> tuple[
         and member.name not in cluster.claims.forced  # a cluster of one commits by itself
         and not runs_now(member)
     ]
+    certificate = poweroff.in_force(cluster.counted)
+    if certificate and certificate.cluster_id == cluster.cluster_id and not any(map(runs_now, cluster.counted)):
+        reached = [disk.commit if what == "index" else disk.revision for disk in certificate.disks]
+        found.append((max(reached, default=0), f"the power-off certificate of {poweroff.when(certificate)}"))
     return max(found, default=(0, ""))

@@ -2,7 +2,6 @@
 
 from dataclasses import dataclass
 from functools import partial
-from pathlib import Path
 from shlex import quote as q
 
 import msgspec
@@ -10,11 +9,11 @@ import msgspec
 from requorum.deployments import kubelet
 from requorum.errors import Refused
 from requorum.hosts import files, linefile
-from requorum.hosts.everywhere import at_once
 from requorum.procedures.values import Plan, PlanMember, work_of
-from requorum.run import fetch, journal, lock
+from requorum.run import fetch, journal, lock, power
 from requorum.run.alive import refuse_living
 from requorum.run.context import Context
+from requorum.run.steps import pin_images
 from requorum.run.steptype import StepType
 from requorum.run.trial import room_for, try_disk
 
@@ -35,7 +34,9 @@ def do(context: Context, member: PlanMember) -> Locked:
     """Leave the plan beside the member's data, so that any machine can go on from there, and take the lock. What will be done on
     its disk is tried now, while nothing is stopped."""
     refuse_living(context, [member])
-    if context.fresh:
+    if context.plan.switches:
+        _gate_image(context, member)
+    elif context.fresh:
         try_disk(context, member, room_for(context, member))
         _gate_image(context, member)
         _gate_programs(context, member)
@@ -44,10 +45,16 @@ def do(context: Context, member: PlanMember) -> Locked:
     host.call(files.make_dir, work)
     if not host.call(files.there, work / "plan.json"):
         host.call(files.write_durably, work / "plan.json", msgspec.json.encode(context.journal.agreed))
-    over = partial(_is_over, context)
-    lock.take(host, member, context.plan.run, context.epoch, take_over=context.take_over, over=over)
+    over = partial(fetch.is_over, context.connections, context.members)
+    earlier = lock.take(host, member, context.plan.run, context.epoch, take_over=context.take_over, over=over)
     lock.act_alone(host, member)
-    host.call(linefile.reserve, work / "journal.jsonl", journal.ROOM)
+    if journal.is_run_name(earlier):
+        power.let_in(host, member)
+        if member.pod_image:
+            pin_images.unpin(host, earlier)
+        context.journal.succeed(earlier, member)
+    if not context.plan.switches:  # one a day would add up, and a full disk must not keep etcd from being stopped
+        host.call(linefile.reserve, work / "journal.jsonl", journal.ROOM)
     return Locked(work=str(work))
 
 
@@ -72,14 +79,6 @@ def _gate_programs(context: Context, member: PlanMember) -> None:
             changed="nothing was changed",
             hint=f"--etcd-dir DIR with etcd, etcdctl and etcdutl of {member.tools.minor}",
         )
-
-
-def _is_over(context: Context, run: str) -> bool:
-    """Whether a run has ended, as most members' hosts tell."""
-    if not journal.is_run_name(run):
-        return False
-    states = at_once(lambda one: fetch.state_on(context.host(one), Path(one.place.work) / run), context.members)
-    return 2 * sum(state in (journal.FINISHED, journal.ROLLED_BACK) for state in states) > len(states)
 
 
 STEP = StepType(

@@ -39,7 +39,7 @@ def do(context: Context, _: None) -> LastLook:
     there is no plan any more."""
     agreed = without(context.journal.agreed, context.journal.left_out)
     survey = anyio.from_thread.run(survey_again, agreed, context.connections, context.programs)
-    _gate_silent(survey)
+    gate_silent(survey)
     verdict = decide(survey)
     changed = f"etcd is fenced on {', '.join(member.name for member in context.members)}; no member's data was changed"
     back = f"requorum rollback {agreed.run} lifts the fences, then plan again: the new plan says what the disks say now"
@@ -72,7 +72,7 @@ def do(context: Context, _: None) -> LastLook:
     )
 
 
-def _gate_silent(survey: Survey) -> None:
+def gate_silent(survey: Survey) -> None:
     """Raise Unreachable where a host does not answer any more: that is no news of what its disk holds."""
     why = {host.name: host.unreachable for host in survey.hosts}
     silent = [member.host for member in survey.members if not member.reachable]

@@ -90,7 +90,7 @@ def save(context: Context, path: Path) -> None:
     member = context.plan.speaker
     host, config = context.host(member), member.config
     flags = client.client_flags(config.endpoint, config.ca, config.cert, config.key)
-    argv = [context.tools(member).etcdctl, *flags, "snapshot", "save", str(path)]
+    argv = [context.asked_of(member).tools.etcdctl, *flags, "snapshot", "save", str(path)]
     limit = seconds_for(host.call(files.size_of, datadir.layout_of(member.place.data_dir).db))
     try:
         host.call(programs.run, argv, seconds=limit, env={"ETCDCTL_API": "3"})

@@ -52,13 +52,18 @@ def do(context: Context, _: None) -> Shipped:
         ):
             continue
         wanted.append((member, str(target)))
-    relayed = _straight(context, owner, str(source), wanted, expected)
-    if relayed:
-        aims = [(context.host(member), target) for member, target in relayed]
-        transfer.copy(context.host(owner), str(source), aims, expected, context.moved)
+    relayed = send(context, owner, str(source), wanted, expected)
     others = [member for member in context.plan.started if member.name != owner.name]
     at_once(lambda member: own(context, member), others)
-    return Shipped(sha256=expected, sent=len(wanted), relayed=len(relayed), bytes=size)
+    return Shipped(sha256=expected, sent=len(wanted), relayed=relayed, bytes=size)
+
+
+def send(context: Context, owner: PlanMember, source: str, wanted: list[tuple[PlanMember, str]], sha256: str) -> int:
+    """Copy a file of a member's host to paths on others; returns to how many it went through this machine."""
+    if relayed := _straight(context, owner, source, wanted, sha256):
+        aims = [(context.host(member), target) for member, target in relayed]
+        transfer.copy(context.host(owner), source, aims, sha256, context.moved)
+    return len(relayed)
 
 
 def _restored(context: Context, member: PlanMember) -> Restored:

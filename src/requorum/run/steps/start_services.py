@@ -29,7 +29,7 @@ class Returned:
 def by_hand(plan: Plan, host: PlanHost) -> tuple[str, ...]:
     """Units come back in reverse, only those that ran or were enabled; then the pods."""
     fences = " ".join(q(drop_in(service.unit, plan.run)) for service in host.services)
-    wanted = [q(service.unit) for service in reversed(host.services) if service.wanted]
+    wanted = [q(unit) for unit in _wanted(plan, host)]
     begin = f"systemctl start {' '.join(wanted)}" if wanted else "# nothing ran here before"
     lines = [f"rm -f {fences}; systemctl daemon-reload", begin] if fences else []
     return (*lines, *(controlplane.give_back_by_hand(pod, plan.run) for pod in host.pods))
@@ -39,9 +39,9 @@ def do(context: Context, host: PlanHost) -> Returned:
     """Take this run's fences away, and start units in reverse order; then kubelet is given its pods again: the API server, and
     the rest once that is ready. What another run fences, too, comes back with the last of them."""
     connection = context.connections[host.name]
-    own = [context.plan.run, *stop_services.by_hand_before(context.plan)]
+    own = [context.plan.run, *stop_services.taken_over(context.plan)]
     connection.call(units.unfence, [service.unit for service in host.services], own)
-    wanted = [service.unit for service in reversed(host.services) if service.wanted]
+    wanted = _wanted(context.plan, host)
     connection.call(units.start, wanted, wait=True)
     servers = _servers(host)
     _give_back(context, host, servers, own)
@@ -60,6 +60,11 @@ def do(context: Context, host: PlanHost) -> Returned:
             if not set(by) <= set(context.behind)
         ),
     )
+
+
+def _wanted(plan: Plan, host: PlanHost) -> list[str]:
+    """The units to start: in the runbook's order after a recovery, the API server first in a startup."""
+    return [service.unit for service in host.services[:: 1 if plan.switches else -1] if service.wanted]
 
 
 def why_not_ready(connection: Connection, host: PlanHost) -> tuple[str, ...]:

@@ -5,6 +5,7 @@ from pathlib import Path
 from shlex import quote as q
 
 from requorum.deployments import controlplane, parked
+from requorum.deployments.runnames import is_power_run
 from requorum.deployments.staticpod.values import ControlPod
 from requorum.deployments.values import BY_HAND
 from requorum.hosts import units
@@ -49,7 +50,7 @@ def stop(context: Context, host: PlanHost) -> Stopped:
 
 def undo(context: Context, host: PlanHost) -> None:
     """At the end of a rollback: as it was before, under the operator's own fence where it had that."""
-    connection, before = context.connections[host.name], by_hand_before(context.plan)
+    connection, before = context.connections[host.name], taken_over(context.plan)
     for pod in host.pods:
         for run in fences_of(pod):
             if run in before:
@@ -68,12 +69,13 @@ def fences_of(stopped: Service | ControlPod) -> tuple[str, ...]:
     return stopped.fences or ((stopped.fenced_by,) if stopped.fenced_by else ())
 
 
-def by_hand_before(plan: Plan) -> frozenset[str]:
-    """The fences of ``requorum fence`` that this cluster's members had before the run: it takes those over. Whatever else fences
-    kubelet or an API server is of another cluster on the same hosts, and stays."""
-    return frozenset(
-        member.deployment.fenced_by for member in plan.members if member.deployment.fenced_by.startswith(BY_HAND)
-    )
+def taken_over(plan: Plan) -> frozenset[str]:
+    """The fences that a run takes over: those of ``requorum fence`` that this cluster's members had, and those of a shutdown or a
+    startup. Whatever else fences kubelet or an API server is of another cluster on the same hosts, and stays."""
+    own = {member.deployment.fenced_by for member in plan.members}
+    shared = {run for host in plan.hosts for service in host.services for run in service.fences}
+    shared |= {run for host in plan.hosts for pod in host.pods for run in pod.fences}
+    return frozenset({run for run in own if run.startswith(BY_HAND)} | set(filter(is_power_run, own | shared)))
 
 
 def keep_stopped(context: Context, host: PlanHost) -> None:

@@ -8,6 +8,7 @@ from requorum.procedures.values import Plan, PlanMember
 from requorum.run import lock
 from requorum.run.context import Context
 from requorum.run.steptype import StepType
+from requorum.survey import poweroff
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -24,6 +25,8 @@ def by_hand(_: Plan, member: PlanMember) -> tuple[str, ...]:
 def do(context: Context, member: PlanMember) -> Unlocked:
     """Give the lock back; what was set aside stays until ``requorum cleanup``."""
     kinds.of(member.deployment).forget(context.host(member), member.deployment)
+    if context.plan.kind != "shutdown":
+        poweroff.close(context.host(member), member.place, member.config, context.plan.run, again=context.plan.switches)
     lock.release(context.host(member), member, context.plan.run)
     return Unlocked(kept=str(context.work(member)))
 

@@ -23,9 +23,9 @@ def by_hand(plan: Plan, _: None) -> tuple[str, ...]:
 def do(context: Context, _: None) -> Led:
     """Raises RequorumError when they do not become healthy in time."""
     plan = context.plan
-    for asked in context.asked():
-        if asked.config.name in plan.first:
-            prove.wait_healthy(asked, context.dead)
+    for member in plan.started:
+        if member.name in plan.first:
+            prove.wait_healthy(context.asked_of(member), context.dead)
     return Led(healthy=plan.first)
 
 

@@ -1,0 +1,153 @@
+"""``requorum shutdown`` and ``requorum startup``: the off switch, and the way back."""
+
+from __future__ import annotations
+
+import datetime
+import math
+import os
+import sys
+import threading
+from typing import TYPE_CHECKING
+
+import click
+
+from requorum import errors
+from requorum.cli import consent, options
+from requorum.errors import UsageError
+
+if TYPE_CHECKING:
+    from requorum.operations.hosts import Where
+
+_kubeconfig = click.option(
+    "--kubeconfig",
+    type=click.Path(exists=True, dir_okay=False, resolve_path=True),
+    help="For the kubectl on this machine (default: a host's kubectl and admin.conf).",
+)
+_take_over = click.option("--take-over", is_flag=True, help="Take the lock of a holder that is certainly gone.")
+
+
+@click.command()
+@options.where
+@options.powered_off
+@click.option("--back-by", type=click.DateTime(["%Y-%m-%d"]), metavar="DATE", help="Certificates must last until then.")
+@click.option("--drain", is_flag=True, help="Evict the pods first; their emptyDir volumes are deleted.")
+@options.duration("--drain-timeout", "2m", "How long the drain may take (default: 2m).")
+@_kubeconfig
+@click.option("--hold", is_flag=True, help="Keep everything fenced until `requorum startup`, over reboots too.")
+@click.option("--poweroff", is_flag=True, help="Then switch the machines off: workers, control plane, etcd.")
+@click.option("--suspend", is_flag=True, help="Prepare for hibernation, or for pausing the virtual machines.")
+@options.duration("--within", None, "For a UPS: be done in this time. Implies --force; needs --yes.")
+@click.option("--force", is_flag=True, help="Go on although checks fail; what is not certain then is listed.")
+@click.option("--dry-run", is_flag=True, help="Only check, and print the plan with its commands.")
+@_take_over
+@consent.options
+@options.output("name")
+def shutdown(
+    where: Where,
+    powered_off: tuple[str, ...],
+    back_by: datetime.datetime | None,
+    drain: bool,
+    drain_timeout: float,
+    kubeconfig: str | None,
+    hold: bool,
+    poweroff: bool,
+    suspend: bool,
+    within: float | None,
+    force: bool,
+    dry_run: bool,
+    take_over: bool,
+    yes: bool,
+    confirm: str,
+    output: str,
+) -> int:
+    """Stop Kubernetes and etcd in their order, read every disk, and leave a power-off certificate.
+
+    Exits with 0 if all was done, 3 if etcd is stopped on the hosts that answer but there are warnings, 7 if it may still run.
+    """
+    from requorum.cli import render, render_power
+    from requorum.operations import hosts
+    from requorum.operations import shutdown as operation
+    from requorum.procedures.values import Power
+
+    day, limit = back_by.date() if back_by else None, math.inf if within is None else within
+    if suspend and poweroff:
+        raise UsageError("--suspend leaves the machines on, --poweroff switches them off", hint="name one of the two")
+    if within is not None and (where.wait or not (yes or dry_run)):
+        raise UsageError("--within neither asks nor waits", hint="add --yes --confirm NAME, and leave --wait out")
+    if day and day < datetime.datetime.now().astimezone().date():
+        raise UsageError(f"--back-by {day} is in the past", hint="name the last day on which the cluster may be off")
+    wanted = Power(
+        drain=max(drain_timeout, 1.0) * drain,
+        hold=hold,
+        poweroff=poweroff,
+        suspend=suspend,
+        force=force,
+        kubeconfig=kubeconfig or "",
+    )
+    if not dry_run:
+        operator = consent.operator(yes, confirm, output)
+        done = operation.shut_down(
+            where, operator, wanted, back_by=day, powered_off=powered_off, within=limit, take_over=take_over
+        )
+        try:
+            return render_power.shutdown(done, output, options.again(where))
+        finally:
+            if within is not None and (done.left or done.warnings):
+                _leave_soon(errors.StoppedMidway.exit_code if done.left else errors.DONE_WITH_WARNINGS)
+    with hosts.opened(where, powered_off) as world:
+        plan = operation.plan_shutdown(
+            world, wanted, back_by=day, powered_off=powered_off, within=limit, take_over=take_over
+        ).plan
+    if options.for_programs(output):
+        render.data(plan, output, [plan.cluster])
+    else:
+        render_power.plan(plan, commands=True)
+    return errors.DONE_WITH_WARNINGS if plan.warnings else errors.DONE
+
+
+@click.command()
+@options.where
+@options.powered_off
+@click.option("--wake", default="", metavar="COMMAND", help="Switches a host on; {host} and {address} are filled in.")
+@options.duration("--ready-timeout", "3m", "How long to wait for the nodes, and then for their pods (default: 3m).")
+@_kubeconfig
+@click.option("--force", is_flag=True, help="Pass over wrong clocks and the certificate; never over the verdict.")
+@_take_over
+@consent.options
+@options.output("name")
+def startup(
+    where: Where,
+    powered_off: tuple[str, ...],
+    wake: str,
+    ready_timeout: float,
+    kubeconfig: str | None,
+    force: bool,
+    take_over: bool,
+    yes: bool,
+    confirm: str,
+    output: str,
+) -> int:
+    """Judge clocks, certificates, addresses and disks; then start etcd, prove it, bring Kubernetes back, and uncordon.
+
+    It leads on from an interrupted shutdown, too. After a plain power cut it offers a start as is, if the disks allow that.
+    """
+    from requorum.cli import render_power
+    from requorum.operations import startup as operation
+    from requorum.procedures.values import Power
+
+    wanted = Power(force=force, kubeconfig=kubeconfig or "", ready_seconds=ready_timeout)
+    operator = consent.operator(yes, confirm, output)
+    try:
+        done = operation.start_up(where, operator, wanted, wake=wake, powered_off=powered_off, take_over=take_over)
+    except operation.NotStarted as err:
+        render_power.not_started(err.judged, output, options.again(where, powered_off))
+        raise
+    return render_power.startup(done, output)
+
+
+def _leave_soon(code: int) -> None:
+    """At its exit Python waits for every thread, also for one that was given up on a host that hangs."""
+    sys.stdout.flush()
+    timer = threading.Timer(3, os._exit, [code])
+    timer.daemon = True
+    timer.start()

@@ -1,0 +1,167 @@
+"""A shutdown, a startup and maintenance, for people."""
+
+from collections.abc import Mapping, Sequence
+
+from requorum import errors
+from requorum.cli import following, options, render, screen
+from requorum.procedures.values import Plan
+from requorum.reports.power import Maintenance, Measured, Shutdown, Startup
+from requorum.reports.survey import SurveyAndVerdict
+from requorum.run import runbook
+from requorum.survey.poweroff_values import PowerOff
+from requorum.verdict.poweroff import when
+
+
+def plan(planned: Plan, *, commands: bool = False) -> None:
+    """What was found, and what will be done."""
+    out = screen.console()
+    out.print(
+        screen.styled((planned.cluster, "bold"), f": {planned.summary if planned.phases else 'shut down already'}")
+    )
+    if commands:
+        screen.say(*runbook.as_text(planned).splitlines())
+    for number, phase in enumerate(() if commands else planned.phases, 1):
+        who = ", ".join(step.who for step in phase.steps if step.who)
+        out.item(f"{number:2}. ", phase.title + (f" ({who})" if who else ""))
+    _remarks(planned.warnings)
+
+
+def shutdown(done: Shutdown, output: str, where: Sequence[str]) -> int:
+    """How far it came; returns the exit code, and raises StoppedMidway where something may still run."""
+    if options.for_programs(output):
+        render.data(done, output, [done.run])
+    else:
+        _shutdown(done, where)
+    if done.left:
+        raise errors.StoppedMidway(
+            "; ".join(f"{part.host}: {part.why}" for part in done.left),
+            changed="no member's data was changed; what could be stopped is stopped",
+            hint="requorum shutdown --force tries again, requorum startup switches everything back on",
+        )
+    return errors.DONE_WITH_WARNINGS if done.warnings else errors.DONE
+
+
+def _shutdown(done: Shutdown, where: Sequence[str]) -> None:
+    certificate = done.certificate
+    state = "is shut down in part" if done.left else "was shut down already" if done.already else "is shut down"
+    _headline(f"{done.cluster} {state}", done.warnings)
+    _facts(_certified(certificate) if certificate else {"disks": "not read: there is no power-off certificate"})
+    boot = "fenced: no boot starts it" if certificate and certificate.held else "what is enabled starts by itself"
+    _facts(
+        {
+            "going off": f"{', '.join(done.off)} (no longer answering)" if done.off else "",
+            "goes last": done.last and f"{done.last}, this machine, in a few seconds",
+            "on waking": "nothing starts by itself" if done.suspend else "",
+            "next boot": boot if certificate and not done.suspend else "",
+        }
+    )
+    _remarks(done.warnings, done.notes)
+    if done.safe:
+        screen.console().print(
+            f"safe to {'suspend' if done.suspend else 'switch off'} now, in this order: {', '.join(done.safe)}"
+        )
+    screen.say(f"to bring it back: {following.typed('startup', *where)}")
+
+
+def _certified(certificate: PowerOff) -> dict[str, str]:
+    end = f"entry {certificate.index} (term {certificate.term})"
+    at = "" if certificate.hash_revision == certificate.revision else f" at revision {certificate.hash_revision}"
+    paths: dict[str, list[str]] = {}
+    for host, _, path in (copy.partition(":") for copy in certificate.snapshots):
+        paths.setdefault(path, []).append(host)
+    return {
+        "disks": f"the highest log ends at {end}"
+        if certificate.doubts
+        else f"every log ends at {end}, every db is sound",
+        "data": f"revision {certificate.revision}" + (f", hash {certificate.hash}{at}" if certificate.hash else ""),
+        "certified": f"{when(certificate)} by {certificate.by}",
+        "snapshot": "; ".join(f"{path} on {', '.join(hosts)}" for path, hosts in paths.items()),
+        "cordoned": ", ".join(certificate.cordoned),
+    }
+
+
+def not_started(judged: SurveyAndVerdict, output: str, where: Sequence[str]) -> None:
+    """What a survey would say."""
+    if options.for_programs(output):
+        render.data(judged, output)
+    else:
+        leads_on = following.on_hosts(judged.survey, judged.verdict, where)
+        render.survey_and_verdict(judged.survey, judged.verdict, explain=False, following=leads_on)
+
+
+def startup(done: Startup, output: str) -> int:
+    """What is back; returns the exit code."""
+    if options.for_programs(output):
+        render.data(done, output, [done.run])
+    else:
+        proof, certificate = done.proof, done.certificate
+        _headline(f"{done.cluster} is up", done.warnings)
+        same = f"up to revision {certificate.hash_revision}, the same hash as at the shutdown" if certificate else ""
+        _facts(
+            {
+                "found": done.found,
+                "etcd": f"{', '.join(row.member for row in proof.rows)}: revision {proof.revision}, hash {proof.hash}"
+                if proof
+                else "",
+                "data": same if done.as_certified else "",
+                "uncordoned": ", ".join(done.uncordoned),
+                "cordoned": f"{', '.join(done.left_cordoned)} (not by a shutdown)" if done.left_cordoned else "",
+                "kept": f"copies of the disks, until requorum cleanup {done.recovery.run}" if done.recovery else "",
+            }
+        )
+        _remarks(done.warnings, done.notes)
+    return errors.DONE_WITH_WARNINGS if done.warnings else errors.DONE
+
+
+def dbs(found: Maintenance) -> None:
+    """Their sizes, and what fills them."""
+    out, sizes = screen.console(), render.table("member", ">db size", ">in use", ">quota", "")
+    for db in found.dbs:
+        sizes.add_row(
+            db.member,
+            *map(render.size, (db.size, db.in_use)),
+            render.size(db.quota) if db.quota > 0 else "-",
+            "leader" * db.leader,
+        )
+    out.print(sizes, "")
+    if found.usage:
+        kinds = render.table("what fills it (about)", ">keys", ">live", ">history")
+        for usage in found.usage:
+            kinds.add_row(usage.kind, str(usage.keys), render.size(usage.live), render.size(usage.history))
+        out.print(kinds, "")
+    if found.alarms:
+        out.print(screen.styled((f"alarm {', '.join(found.alarms)}:", "bold red"), " etcd refuses every write"))
+
+
+def measured(one: Measured) -> None:
+    """An action that is done."""
+    screen.say(f"{one.action}: from {render.size(one.before)} to {render.size(one.after)} in {one.seconds:.1f} s")
+
+
+def maintained(done: Maintenance) -> None:
+    """The end of it."""
+    if done.alarms and not done.alarms_left:
+        screen.console().print(screen.styled(("the alarm is disarmed: etcd takes writes again", "green")))
+    if done.snapshot:
+        screen.say(f"a snapshot from before: {done.snapshot}")
+    _remarks(done.warnings)
+
+
+def _headline(text: str, warnings: Sequence[str]) -> None:
+    screen.console().print()
+    screen.console().print(
+        screen.styled((f"{text}, with warnings", "bold yellow") if warnings else (text, "bold green"))
+    )
+
+
+def _facts(facts: Mapping[str, str]) -> None:
+    for name, text in facts.items():
+        if text:
+            screen.console().item(f"  {name + ':':12}", text)
+
+
+def _remarks(warnings: Sequence[str], notes: Sequence[str] = ()) -> None:
+    for note in notes:
+        screen.console().item("note: ", note)
+    for warning in warnings:
+        screen.console().print(screen.styled(("warning: ", "yellow"), warning))

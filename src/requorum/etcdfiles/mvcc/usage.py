@@ -1,0 +1,58 @@
+"""What fills a db, by Kubernetes kind. Good for a db that is being written to: pages that change meanwhile are passed over."""
+
+from collections import defaultdict
+from dataclasses import dataclass
+from typing import DefaultDict, Dict, Tuple
+
+from requorum.etcdfiles.bolt.bbolt import BadPage, Bolt
+from requorum.etcdfiles.bolt.tree import Tree
+from requorum.etcdfiles.faults import EtcdFileError
+from requorum.etcdfiles.messages import decode_key_value
+from requorum.etcdfiles.protowire import WireError
+
+LARGEST = 10
+_CALLED = {"minions": "nodes", "controllers": "replicationcontrollers"}
+
+
+@dataclass(frozen=True)
+class Usage:
+    """So many ``keys`` of a kind hold ``live`` bytes; ``history`` are the bytes of older versions, which a compaction frees."""
+
+    kind: str
+    keys: int
+    live: int
+    history: int
+
+
+def kind_of(key: bytes) -> str:
+    """``pods``, or ``certificates.cert-manager.io`` as kubectl calls it; of a key that is not Kubernetes', its first folder."""
+    parts = key[:200].decode(errors="replace").split("/")
+    if parts[:2] == ["", "registry"] and len(parts) > 3:
+        return f"{parts[3]}.{parts[2]}" if "." in parts[2] else _CALLED.get(parts[2], parts[2])
+    depth = 1 if parts[0] else 2
+    return "/".join(parts[:depth]) + "/" if len(parts) > depth else "(other keys)"
+
+
+def usage_of(path: str) -> Tuple[Usage, ...]:
+    """The largest kinds; raises EtcdFileError or OSError."""
+    total: DefaultDict[str, int] = defaultdict(int)
+    live: DefaultDict[str, Dict[int, int]] = defaultdict(dict)
+    with Bolt(path) as bolt:
+        try:
+            bucket = bolt.bucket(b"key")
+        except BadPage as err:
+            raise EtcdFileError(path, err.why) from err
+        for leaf in Tree(bolt).leaves(bucket) if bucket else ():
+            for _, start, end in leaf.items:
+                try:
+                    record = decode_key_value(leaf.page.data[start:end])
+                except WireError:
+                    continue
+                kind = kind_of(record.key)
+                total[kind] += end - start
+                if record.mod_revision:
+                    live[kind][hash(record.key)] = end - start
+                else:  # a tombstone
+                    live[kind].pop(hash(record.key), None)
+    sizes = {kind: sum(live[kind].values()) for kind in sorted(total, key=total.__getitem__, reverse=True)[:LARGEST]}
+    return tuple(Usage(kind, len(live[kind]), size, total[kind] - size) for kind, size in sizes.items())

@@ -1,0 +1,296 @@
+"""The off switch: check, plan, stop everything in its order, certify the disks, and switch the machines off."""
+
+import contextlib
+import datetime
+import math
+import time
+from collections.abc import Sequence
+from dataclasses import replace
+
+from requorum.errors import Locked, RequorumError, UsageError
+from requorum.hosts import net
+from requorum.hosts.everywhere import at_once, in_time
+from requorum.kubernetes import nodes, objects
+from requorum.operations import check, hosts, machines, recover
+from requorum.operations import plan as plans
+from requorum.operations import survey as surveys
+from requorum.operations.hosts import Where, World
+from requorum.operations.operator import Operator
+from requorum.procedures import shutdown as procedure
+from requorum.procedures.values import Plan, Power
+from requorum.proof.kubernetes import kubectl_for
+from requorum.reports.plan import Planned
+from requorum.reports.power import Shutdown
+from requorum.reports.runs import PartLeft
+from requorum.run import earlier, fetch, last_resort, lock, power, runbook, wayout
+from requorum.run.journal import Journal
+from requorum.run.steps import certify
+from requorum.survey import gather
+from requorum.survey.evidence import SHUTDOWN, DbEvidence, Survey
+from requorum.verdict import poweroff
+
+REACH, CHECKS, LAST_RESORT, MACHINES = 0.15, 0.15, 0.25, 0.2
+"""The shares of a time limit: to reach the hosts, for the checks, kept for the last resort, and kept for the machines to go."""
+LEAST_REACH_SECONDS = 5.0
+
+
+def plan_shutdown(
+    world: World,
+    wanted: Power,
+    *,
+    back_by: datetime.date | None = None,
+    powered_off: Sequence[str] = (),
+    within: float = math.inf,
+    take_over: bool = False,
+) -> Planned:
+    """What would be done; a plan without phases where the cluster is shut down already. Certificates must last until the end of
+    the day ``back_by``. ``within`` (seconds) forces it, and bounds what is waited for. Raises Refused, Locked or Unreachable."""
+    survey, silent = _surveyed(world, powered_off, within)
+    verdict, absent = surveys.judged(survey).verdict, (*powered_off, *silent)
+    workers = fetch.workers_of(world.inventory)
+    off = plans.with_members(world, survey, [name for name in absent if name not in {one.name for one in workers}])
+    try:
+        before = earlier.look(survey, world.connections, take_over=take_over)
+    except RequorumError as err:
+        if math.isinf(within) or _must_yield(err):
+            raise
+        before = earlier.Earlier()
+    wanted = replace(
+        wanted,
+        not_stopped=_answering_unseen(world, survey),
+        force=wanted.force or math.isfinite(within),
+        workers=tuple(host for host in workers if host.name not in powered_off),
+    )
+    run, tools = plans.new_run() + SHUTDOWN, world.programs.folder if world.programs else ""
+    if procedure.is_down(survey, wanted) and not before.interrupted:
+        down = replace(
+            procedure.base_plan(survey, verdict, {}, run, tools, ()),
+            kind="shutdown",
+            power=wanted,
+            warnings=_other_clusters(world),
+        )
+        return Planned(survey=survey, verdict=verdict, plan=down)
+    plans.gate_powered_off(world, survey, () if wanted.force else off)
+    against = [f"what runs on {name} is not stopped: {why}" for name, why in silent.items()]
+    against += procedure.objections(survey, verdict, off)
+    try:
+        more, pointed_out, kubernetes = in_time(lambda: _checks(world, survey, wanted, back_by), CHECKS * within)
+    except (RequorumError, OSError) as err:
+        more, pointed_out, kubernetes = [f"not everything was checked: {err}"], [], False
+    cordon = kubernetes and (bool(wanted.drain) or not wanted.suspend)
+    wanted = replace(wanted, cordon=cordon, drain=wanted.drain * cordon)
+    made = procedure.shutdown_plan(survey, verdict, wanted, [*against, *more], run=run, tools=tools, ran=before.ran)
+    made = replace(made, warnings=(*made.warnings, *pointed_out, *_other_clusters(world)))
+    return Planned(survey=survey, verdict=verdict, plan=runbook.written_out(made))
+
+
+def _surveyed(world: World, off: Sequence[str], within: float) -> tuple[Survey, dict[str, str]]:
+    """The survey, and the hosts that a time limit does not wait for: one that does not answer, or whose disk hangs."""
+    if math.isinf(within):
+        return surveys.survey_hosts(world, (), off, in_full=False), {}
+    every = [host for host in world.inventory.hosts if host.name not in off]
+    seconds = max(REACH * within, LEAST_REACH_SECONDS)
+    silent = machines.silent(every, lambda host: world.connections[host.name].call(net.clock), seconds)
+
+    def look() -> tuple[Survey, dict[str, str]]:
+        without = dict(silent) if len(silent) < len(every) else {}
+        return surveys.survey_hosts(world, (), (*off, *without), in_full=False), without
+
+    with contextlib.suppress(TimeoutError):
+        return in_time(look, seconds)
+    silent |= machines.silent(
+        [host for host in every if host.name not in silent],
+        lambda host: gather.survey_member(host, world.connections[host.name], world.programs, in_full=False),
+        seconds,
+    )
+    return look()
+
+
+def _answering_unseen(world: World, survey: Survey) -> tuple[str, ...]:
+    """The members whose hosts were not reached, and that answer their peers."""
+    seen = [member for member in survey.members if procedure.understood(member)]
+    peers = {peer for member in seen if isinstance(member.db, DbEvidence) for peer in member.db.peers}
+    tried = [
+        (peer.name, url)
+        for peer in peers
+        for url in peer.peer_urls
+        if peer.name not in {"", *(one.name for one in seen)}
+    ]
+    with contextlib.suppress(RequorumError):
+        answers = at_once(lambda pair: world.connections[seen[0].host].call(net.answers, pair[1], 1.0), tried)
+        return tuple(sorted({name for (name, _), answered in zip(tried, answers, strict=True) if answered}))
+    return ()
+
+
+def _must_yield(err: Exception) -> bool:
+    """With the battery draining, only to another shutdown: every other run survives a stop better than a power cut."""
+    return isinstance(err, Locked) and not isinstance(err, lock.InUse)
+
+
+def _other_clusters(world: World) -> tuple[str, ...]:
+    return tuple(
+        f"the cluster {name} on these hosts is not stopped by this: requorum shutdown --cluster {name}, before they go off"
+        for name in world.inventory.others
+    )
+
+
+def _checks(
+    world: World, survey: Survey, wanted: Power, back_by: datetime.date | None
+) -> tuple[list[str], list[str], bool]:
+    """What speaks against a shutdown, what is only pointed out, and whether Kubernetes can be told."""
+    proof, fault, _ = check.compared(world, survey)
+    against, pointed_out = (
+        [*filter(None, [fault, proof.refuses_writes if proof else ""])],
+        [*procedure.under_way(survey)],
+    )
+    certificates = check.certificates_of(world, survey)
+    if back_by:
+        end = datetime.datetime.combine(back_by, datetime.time.max, datetime.UTC)
+        against += procedure.expiring(certificates, end.timestamp())
+    else:
+        pointed_out += procedure.expiring(certificates, procedure.soon(time.time()))
+    kubectl = None
+    try:
+        ways = [world.connections[host.name] for host in survey.hosts if not host.unreachable]
+        kubectl = kubectl_for(check.serving(world, survey)[0], wanted.kubeconfig, ways) if proof else None
+        if kubectl:
+            every, workloads = at_once(lambda listed: listed(kubectl), (nodes.listed, nodes.workloads))
+            pointed_out += objects.under_way(every, workloads)
+            pointed_out += _unnamed(world, [node.name for node in every]) if wanted.poweroff else ()
+        elif proof and (wanted.drain or wanted.kubeconfig):
+            against.append("--drain and --kubeconfig are for Kubernetes, and this etcd holds none under /registry")
+    except RequorumError as err:
+        against.append(f"no node is cordoned: {err.message}" + (f" ({err.hint})" if err.hint else ""))
+        return against, pointed_out, False
+    return against, pointed_out, kubectl is not None
+
+
+def _unnamed(world: World, names: Sequence[str]) -> list[str]:
+    known = {host.name.lower().partition(".")[0] for host in (*world.inventory.hosts, *world.inventory.workers)}
+    others = objects.some([name for name in names if name.partition(".")[0] not in known])
+    return [f"only the inventory's hosts are switched off, and none of them is called {others}"] if others else []
+
+
+def shut_down(
+    at: Where,
+    operator: Operator,
+    wanted: Power,
+    *,
+    back_by: datetime.date | None = None,
+    powered_off: Sequence[str] = (),
+    within: float = math.inf,
+    take_over: bool = False,
+) -> Shutdown:
+    """Carry out what :func:`plan_shutdown` plans. Raises StoppedMidway where a step fails; forced, it stops what it
+    can instead, and the report says what is left."""
+    operator.gate_presence()
+    deadline = time.monotonic() + within
+    with hosts.opened(at, powered_off) as world:
+        planned = plan_shutdown(
+            world, wanted, back_by=back_by, powered_off=powered_off, within=within, take_over=take_over
+        )
+        plan = planned.plan
+        operator.gate_name(plan.cluster)
+        if plan.phases or wanted.poweroff:
+            operator.show(planned)
+            operator.gate(procedure.announcement(plan), plan.cluster)
+        if not plan.phases:
+            report = _already(planned)
+        elif plan.power.force:
+            stopped_by = deadline - MACHINES * within if wanted.poweroff and math.isfinite(within) else deadline
+            report = _hurried(planned, world, operator, stopped_by, take_over=take_over)
+        else:
+            journal = recover.begun(planned, world.connections)
+            recover.carry_out(journal, world.programs, operator, fresh=True, take_over=take_over)
+            report = _report(plan, journal)
+        return machines.power_off(plan, world.connections, at, report, deadline) if wanted.poweroff else report
+
+
+def resume(
+    run: str, at: Where, operator: Operator, *, take_over: bool = False, without: Sequence[str] = ()
+) -> Shutdown:
+    """Go on with a shutdown, without a time limit; what a boot has started since is stopped again."""
+    with recover.opened(run, at, without) as journal, recover.by_state(journal):
+        assert journal.connections is not None
+        if journal.state:
+            raise UsageError(f"run {run} is {journal.state}", hint=wayout.hint(journal))
+        operator.gate(procedure.announcement(journal.plan), journal.plan.cluster)
+        leaving = recover.gate_absent(journal, without)
+        recover.carry_out(
+            journal, hosts.programs_of_plan(journal.plan, at), operator, take_over=take_over, leaving=leaving
+        )
+        report = _report(journal.plan, journal)
+        if journal.plan.power.poweroff:
+            return machines.power_off(journal.plan, journal.connections, at, report, math.inf)
+        return report
+
+
+def _hurried(planned: Planned, world: World, operator: Operator, deadline: float, *, take_over: bool) -> Shutdown:
+    """The plan while it goes well; else the last resort, in the time that was kept for it."""
+    plan, journal = planned.plan, None
+    limit = deadline - min(LAST_RESORT * (deadline - time.monotonic()), power.MUST_SECONDS)
+    with operator.watch() as watch:
+        watched = replace(operator, watch=lambda: contextlib.nullcontext(watch))
+        try:
+            journal = begun = recover.begun(planned, world.connections)
+            in_time(
+                lambda: recover.carry_out(
+                    begun, world.programs, watched, fresh=True, take_over=take_over, deadline=limit
+                ),
+                limit - time.monotonic(),
+            )
+        except (RequorumError, OSError) as err:
+            locked = isinstance(err, Locked) if math.isinf(deadline) else _must_yield(err)
+            if locked or (watch.interrupted() and isinstance(err, RequorumError)):
+                raise
+            why = "the time ran out" if time.monotonic() >= limit else str(err)
+        else:
+            return _report(plan, journal)
+        watch.phase(0, 0, "stop everything at once, each host by itself")
+        left = last_resort.stop_everything(
+            plan, world.connections, min(max(deadline - time.monotonic(), LEAST_REACH_SECONDS), machines.OFF_SECONDS)
+        )
+    report = _report(plan, journal)
+    return replace(
+        report,
+        safe=tuple(name for name in report.safe if name not in left),
+        left=(*report.left, *(PartLeft(host=name, why=reason) for name, reason in left.items())),
+        warnings=(*report.warnings, f"the plan was cut short: {why}"),
+        notes=(*report.notes, *["etcd is fenced where it was stopped: no boot starts it"] * plan.power.hold),
+    )
+
+
+def _already(planned: Planned) -> Shutdown:
+    certificate = poweroff.in_force(planned.survey.members)
+    assert certificate is not None
+    return replace(
+        _report(planned.plan, None),
+        run=certificate.run,
+        certificate=certificate,
+        already=True,
+        warnings=(*planned.plan.warnings, *certificate.doubts),
+        notes=tuple(f"{host.name} does not answer" for host in planned.survey.hosts if host.unreachable),
+    )
+
+
+def _report(plan: Plan, journal: Journal | None) -> Shutdown:
+    certificate = certify.STEP.of(journal) if journal else None
+    said = power.outcomes(journal) if journal else []
+    unsafe = {*plan.power.not_stopped, *(journal.left_out if journal else ())}
+    return Shutdown(
+        run=plan.run,
+        cluster=plan.cluster,
+        certificate=certificate,
+        suspend=plan.power.suspend,
+        safe=tuple(name for wave in procedure.waves(plan) for name in wave if name not in unsafe),
+        left=tuple(
+            PartLeft(host=name, why="it was not stopped: its host was not reached, or not understood")
+            for name in plan.power.not_stopped
+        ),
+        warnings=(
+            *plan.warnings,
+            *(text for one in said for text in one.warnings),
+            *(certificate.doubts if certificate else ()),
+        ),
+        notes=tuple(text for one in said for text in one.notes),
+    )

@@ -1,0 +1,256 @@
+"""The on switch: wake the hosts, judge before anything starts, bring everything back in its order. It leads on
+from any state that a shutdown or a startup can be interrupted in, so it is also what takes a shutdown back."""
+
+import time
+from collections.abc import Callable, Iterator, Sequence
+from dataclasses import replace
+from pathlib import Path
+
+from requorum.deployments import reach
+from requorum.deployments.systemd.values import NamedUnit
+from requorum.errors import Refused, RequorumError, StoppedMidway, Unreachable, UsageError
+from requorum.hosts import machine
+from requorum.hosts.everywhere import at_once
+from requorum.inventory.inventory import Host, Inventory
+from requorum.operations import check, hosts, machines, recover
+from requorum.operations import plan as plans
+from requorum.operations import survey as surveys
+from requorum.operations.hosts import Where, World
+from requorum.operations.operator import Operator
+from requorum.procedures import gates, shutdown
+from requorum.procedures import startup as procedure
+from requorum.procedures.values import Plan, Power
+from requorum.reports.plan import Planned
+from requorum.reports.power import Startup
+from requorum.reports.runs import Recovery
+from requorum.reports.survey import SurveyAndVerdict
+from requorum.run import earlier, power, runbook, wayout
+from requorum.run import journal as journals
+from requorum.run.journal import Journal
+from requorum.run.steps import pin_images, prove_return, uncordon
+from requorum.survey.evidence import STARTUP, MemberConfig, Survey, Unknown
+from requorum.verdict import poweroff
+
+BOOT_SECONDS = 600.0
+"""So long hosts that were woken are waited for, unless another time is named."""
+COMING_SECONDS = 60.0
+UNCHANGED = "nothing was started or changed"
+
+
+class NotStarted(Refused):
+    """the disks do not allow it"""
+
+    def __init__(self, why: str, judged: SurveyAndVerdict) -> None:
+        forced = "; if that was done on purpose: requorum startup --force passes over the certificate"
+        hint = "requorum survey --verify says what to type, and what would be lost; after that, requorum startup does the rest"
+        super().__init__(
+            why, changed=UNCHANGED, hint=hint + (forced if poweroff.in_force(judged.survey.members) else "")
+        )
+        self.judged = judged
+
+
+def start_up(
+    at: Where,
+    operator: Operator,
+    wanted: Power,
+    *,
+    wake: str = "",
+    powered_off: Sequence[str] = (),
+    take_over: bool = False,
+) -> Startup:
+    """``wake`` is a command that switches one host on (:func:`requorum.operations.machines.wake`); it is run for
+    those that do not answer. ``wanted.force`` passes over wrong clocks and the certificate, never over the verdict.
+
+    Raises Refused, Locked or Unreachable before anything is started, StoppedMidway after.
+    """
+    operator.gate_presence()
+    if wake:
+        inventory = at.inventory()
+        every = [host for host in (*inventory.hosts, *inventory.workers) if host.name not in powered_off]
+        with hosts.connected(
+            {host.name: host.address for host in every}, replace(at, wait=0, accept=None)
+        ) as connections:
+            asleep = hosts.absent(connections)
+        at.tell(f"waking {', '.join(asleep) or 'nobody: every host answers'}")
+        for fault in machines.wake(wake, [host for host in every if host.name in asleep]):
+            at.tell(f"warning: {fault}")
+        at = replace(at, wait=at.wait or BOOT_SECONDS)
+    with hosts.opened(at, powered_off) as world:
+        workers = {host.name for host in world.inventory.workers}
+        return _start(
+            world, operator, wanted, [name for name in powered_off if name not in workers], at.tell, take_over=take_over
+        )
+
+
+def switch_on_after(
+    run: str, at: Where, operator: Operator, *, take_over: bool = False, without: Sequence[str] = ()
+) -> Startup:
+    """Take a shutdown back, or go on with a startup: a new startup on the hosts of that run that answer."""
+    operator.gate_presence()
+    with recover.opened(run, at, without) as journal:
+        assert journal.connections is not None
+        plan = journal.plan
+        if journal.state == journals.ROLLED_BACK or (journal.state and plan.kind == "startup"):
+            raise UsageError(f"run {run} is {journal.state}", hint=wayout.hint(journal))
+        world = World(
+            inventory=_inventory_of(plan), connections=journal.connections, programs=hosts.programs_of_plan(plan, at)
+        )
+        wanted = plan.power if plan.kind == "startup" else Power(kubeconfig=plan.power.kubeconfig)
+        off = (*journal.absent, *plan.powered_off)
+        report = _start(world, operator, wanted, off, at.tell, take_over=take_over)
+        if plan.kind == "startup":
+            journal.write(journals.FINISHED, successor=report.run)
+        elif not journal.absent:
+            journal.write(journals.ROLLED_BACK)
+        return report
+
+
+def _inventory_of(plan: Plan) -> Inventory:
+    members = {member.host: member for member in plan.members}
+    every = tuple(
+        Host(name=host.name, roles=host.roles, etcd=member.deployment.named, address=host.address, member=member.name)
+        if (member := members.get(host.name))
+        else Host(name=host.name, roles=host.roles, etcd=NamedUnit(), address=host.address, assumed=True)
+        for host in plan.hosts
+    )
+    return Inventory(path=Path("/"), cluster=plan.cluster.rsplit("-", 1)[0], hosts=every, tools=None, snapshots=())
+
+
+def _start(
+    world: World,
+    operator: Operator,
+    wanted: Power,
+    off: Sequence[str],
+    tell: Callable[[str], object],
+    *,
+    take_over: bool,
+) -> Startup:
+    survey = _surveyed(world, off, tell)
+    named = plans.with_members(world, survey, off)
+    before = earlier.look(survey, world.connections, take_over=take_over)
+    judged = surveys.judged(poweroff.ignored(survey) if wanted.force else survey)
+    clocks, notes = _clocks(world, survey, force=wanted.force)
+    decision = procedure.decide(judged.survey, judged.verdict, interrupted=before.interrupted or wanted.force)
+    if decision.way == "refuse":
+        raise NotStarted(decision.why, judged)
+    if decision.way == "recover":
+        tell(decision.why)
+        recovery = recover.begin(
+            plans.from_verdict(world, judged, powered_off=off), world, operator, take_over=take_over
+        )
+        rest = _after(recovery, world, operator, wanted, off)
+        said = [text for text in recovery.warnings if text != poweroff.left_cordoned(judged.survey)]
+        return replace(
+            rest, found=decision.why, recovery=recovery, warnings=tuple(dict.fromkeys((*said, *rest.warnings)))
+        )
+    _gate_obstacles(world, survey, decision.start)
+    run, tools = plans.new_run() + STARTUP, world.programs.folder if world.programs else ""
+    plan = procedure.startup_plan(judged.survey, judged.verdict, decision, wanted, run=run, tools=tools, ran=before.ran)
+    warnings = [*plan.warnings, *clocks, *shutdown.expiring(check.certificates_of(world, survey), time.time())]
+    warnings += [
+        f"{name} was left out: type requorum startup again when it is back"
+        for name in off
+        if name in world.connections.names()
+    ]
+    plan = replace(
+        plan, warnings=tuple(warnings), powered_off=tuple(name for name in named if name in judged.verdict.unsurveyed)
+    )
+    planned = Planned(survey=judged.survey, verdict=judged.verdict, plan=runbook.written_out(plan))
+    operator.show(planned)
+    operator.gate(f"This starts {plan.cluster}.", plan.cluster)
+    journal = recover.begun(planned, world.connections)
+    recover.carry_out(journal, world.programs, operator, fresh=True, take_over=take_over)
+    return _report(journal, notes)
+
+
+def _after(recovery: Recovery, world: World, operator: Operator, wanted: Power, off: Sequence[str]) -> Startup:
+    """What only a startup does, once a start as is has run with all the precautions of a recovery."""
+    agreed = replace(operator, yes=True, confirm=recovery.cluster, show=lambda _: None)
+    try:
+        return _start(world, agreed, wanted, off, str, take_over=False)
+    except RequorumError as err:
+        raise StoppedMidway(
+            err.message,
+            changed=f"run {recovery.run} has started etcd and what stands on it; nodes may still be cordoned",
+            hint="requorum startup does the rest",
+        ) from err
+
+
+def _surveyed(world: World, off: Sequence[str], tell: Callable[[str], object]) -> Survey:
+    """Every disk in full; members that are starting by themselves are given some time first."""
+    deadline = time.monotonic() + COMING_SECONDS
+    survey = surveys.survey_hosts(world, (), off, in_full=True)
+    silent = {host.name: host.unreachable for host in survey.hosts if host.unreachable}
+    if silent or not survey.members:
+        raise Unreachable(
+            "; ".join(silent.values()) or "no member's host answers",
+            changed=UNCHANGED,
+            hint=(
+                "--wait 10m waits for hosts that are booting, --wake COMMAND switches them on, "
+                "--powered-off HOST starts the others"
+            ),
+        )
+    if procedure.coming_up(survey):
+        tell("etcd is starting by itself: waiting for it")
+    while procedure.coming_up(survey) and time.monotonic() < deadline:
+        time.sleep(1)
+        survey = surveys.survey_hosts(world, (), off, in_full=True)
+    return survey
+
+
+def _clocks(world: World, survey: Survey, *, force: bool) -> tuple[list[str], list[str]]:
+    """Warnings and notes; raises Refused for a wrong clock while nothing runs by it yet."""
+    names = [host.name for host in survey.hosts]
+    services = dict(zip(names, at_once(lambda name: machine.time_service(world.connections[name]), names), strict=True))
+    wrong = [
+        f"{name}: {why} ({services[name].says or 'no time service answers'})"
+        for name, why in procedure.wrong_clocks(survey).items()
+    ]
+    if wrong and not force and not gates.living(survey):
+        raise Refused(
+            f"certificates, tokens and leases would go by a wrong time: {'; '.join(wrong)}",
+            changed=UNCHANGED,
+            hint="set it (chronyc makestep, or date -s), then type the command again; if it is right after all: --force",
+        )
+    adrift = [name for name, service in services.items() if service.says and not service.synchronised]
+    return wrong, [f"no time service has synchronised the clock of {', '.join(adrift)} yet"] if adrift else []
+
+
+def _gate_obstacles(world: World, survey: Survey, names: Sequence[str]) -> None:
+    if found := [*procedure.obstacles(survey, names), *_lost_addresses(world, survey, names)]:
+        raise Refused("; ".join(found), changed=UNCHANGED, hint="put that right, then type the command again")
+
+
+def _lost_addresses(world: World, survey: Survey, names: Sequence[str]) -> Iterator[str]:
+    for member in survey.members:
+        by = member.deployment
+        if member.name not in names or isinstance(by, Unknown) or not isinstance(member.config, MemberConfig):
+            continue
+        on_host = not by.image or "kubelet.service" in by.units
+        for address in reach.not_its_own(world.connections[member.host], member.config) if on_host else ():
+            yield (
+                f"{member.host} no longer has the address {address}, at which {member.name} listens (give it back; or change "
+                f"etcd's configuration, and type requorum recover)"
+            )
+
+
+def _report(journal: Journal, notes: Sequence[str]) -> Startup:
+    plan, said = journal.plan, power.outcomes(journal)
+    back, nodes = prove_return.STEP.of(journal) or prove_return.Back(), uncordon.STEP.of(journal) or power.Outcome()
+    return Startup(
+        run=plan.run,
+        cluster=plan.cluster,
+        found=plan.summary,
+        certificate=plan.power.certificate,
+        as_certified=back.as_certified,
+        proof=back.proof,
+        uncordoned=nodes.done,
+        left_cordoned=nodes.left,
+        warnings=(
+            *plan.warnings,
+            *(text for one in said for text in one.warnings),
+            *recover.not_ready(journal),
+            *pin_images.warnings(journal),
+        ),
+        notes=(*notes, *(text for one in said for text in one.notes)),
+    )

@@ -1,0 +1,249 @@
+"""An orderly shutdown: what speaks against it, its plan, and what its certificate may say. Pure (adr 33)."""
+
+import datetime
+from collections.abc import Collection, Iterator, Mapping, Sequence
+from dataclasses import replace
+
+from requorum.errors import Refused
+from requorum.procedures import make
+from requorum.procedures.replace import serves
+from requorum.procedures.values import Plan, PlanHost, PlanMember, Power
+from requorum.survey.evidence import Certificate, LiveEvidence, MemberEvidence, Place, Survey, Unknown
+from requorum.survey.poweroff_values import PowerOff
+from requorum.verdict import poweroff, values
+from requorum.verdict.findings import EXPIRES_SOON_DAYS
+from requorum.verdict.values import Verdict
+from requorum.verdict.witnesses import runs_now
+
+CONTROLLERS = ("kube-controller-manager", "kube-scheduler")
+API_SERVERS = ("kube-apiserver",)
+KUBELETS = ("kubelet",)
+SPARE_BYTES = 256 << 20
+"""What must stay free beside the snapshot: etcd preallocates two WAL files at its start."""
+SNAPSHOTS_KEPT = 3
+
+
+def understood(member: MemberEvidence) -> bool:
+    """Whether a member is known well enough to be stopped and started."""
+    return not any(isinstance(part, Unknown) for part in (member.config, member.deployment, member.place))
+
+
+def objections(survey: Survey, verdict: Verdict, powered_off: Collection[str]) -> Iterator[str]:
+    """Why a shutdown could not promise that the cluster comes back as it is."""
+    if verdict.kind != values.HEALTHY:
+        yield f"the cluster is not healthy: {verdict.summary}"
+    for host in survey.hosts:
+        if why := host.unreachable or host.fault:
+            yield f"what runs on {host.name} is not stopped: {why.removeprefix(f'{host.name}: ')}"
+    if all(member.reachable for member in survey.members):
+        for name in verdict.unsurveyed:
+            if name not in powered_off:
+                yield f"{name} is a member, and was not looked at: its etcd is not stopped"
+    for member in survey.members:
+        if member.reachable and not understood(member):
+            yield f"how {member.name} runs is not understood: its etcd is not stopped"
+        if not has_room(member):
+            yield f"{member.host} has no room for a snapshot beside {member.data_dir}"
+    yield from (f"{finding.subject}: {finding.text}" for finding in verdict.findings if finding.level == "danger")
+
+
+def has_room(member: MemberEvidence) -> bool:
+    """For one more copy of its db."""
+    return not isinstance(member.place, Place) or member.place.free >= getattr(member.db, "total_size", 0) + SPARE_BYTES
+
+
+def expiring(certificates: Mapping[str, Sequence[Certificate]], before: float) -> Iterator[str]:
+    """Of each host the certificates that end before a time (seconds since 1970)."""
+    for host, own in certificates.items():
+        if ending := sorted((one.not_after, one.path) for one in own if not one.fault and one.not_after < before):
+            day = datetime.datetime.fromtimestamp(ending[0][0], datetime.UTC).date()
+            more = f" (and {len(ending) - 1} more)" if ending[1:] else ""
+            yield f"{host}: certificate {ending[0][1]} is valid until {day} only{more}: renew it"
+
+
+def soon(now: float) -> float:
+    """Until when certificates should last where nobody has said how long the outage is."""
+    return now + EXPIRES_SOON_DAYS * 86400
+
+
+def under_way(survey: Survey) -> Iterator[str]:
+    """What of etcd's a shutdown would interrupt."""
+    answers = [member.live for member in survey.members if isinstance(member.live, LiveEvidence)]
+    peers = {peer for live in answers for peer in live.members}
+    if joining := sorted({peer.name or f"{peer.id:x}" for peer in peers if peer.learner or not peer.name}):
+        yield f"a member change is under way: {', '.join(joining)} has not started, or does not vote yet"
+    if len(versions := sorted({live.version for live in answers})) > 1:
+        yield f"an upgrade may be under way: the members run etcd {', '.join(versions)}"
+
+
+def is_down(survey: Survey, power: Power) -> bool:
+    """Whether a shutdown has done all that is asked for now, and nothing has run since."""
+    certificate = poweroff.in_force(survey.members)
+    if certificate is None or (power.hold and not certificate.held):
+        return False
+    for member in (one for one in survey.members if one.reachable):
+        then, now = certificate.disk(member.name), poweroff.disk_of(member)
+        if runs_now(member) or not then or not now or (then.term, then.index) != (now.term, now.index):
+            return False
+    return not any(service.active == "active" for host in survey.hosts for service in host.services)
+
+
+def base_plan(
+    survey: Survey, verdict: Verdict, roles: Mapping[str, str], run: str, tools: str, ran: Collection[str]
+) -> Plan:
+    """What a shutdown and a startup have in common. ``ran``: the units that an earlier shutdown stopped, as ``HOST: UNIT``."""
+    plan = make.new_plan(survey, verdict, run, tools, (), ())
+    # The first is the one that is asked.
+    about = sorted((member for member in survey.members if member.name in roles), key=lambda one: not serves(one))
+    hosts = tuple(
+        replace(
+            host,
+            services=tuple(
+                replace(one, wanted=one.wanted or f"{host.name}: {one.unit}" in ran) for one in host.services
+            ),
+        )
+        for host in plan.hosts
+    )
+    members = tuple(make.planned_member(member, roles[member.name], "", survey, tools, run) for member in about)
+    return replace(plan, members=members, hosts=hosts, snapshots=(), warnings=(), full=False)
+
+
+def stopped_by(plan: Plan) -> tuple[str, ...]:
+    """What runs on a plan's hosts beside etcd, as ``HOST: NAME``."""
+    return tuple(
+        f"{host.name}: {name}"
+        for host in plan.hosts
+        for name in (*(pod.program for pod in host.pods), *(one.unit for one in host.services if one.wanted))
+    )
+
+
+def shutdown_plan(
+    survey: Survey,
+    verdict: Verdict,
+    power: Power,
+    against: Sequence[str],
+    *,
+    run: str,
+    tools: str,
+    ran: Collection[str],
+) -> Plan:
+    """Raises Refused for what speaks ``against`` it, unless it is forced: those are its warnings then."""
+    roles = {member.name: "keep" for member in survey.members if understood(member)}
+    if not roles or (against and not power.force):
+        raise Refused(
+            f"not shut down: {'; '.join(against) or 'no member was found'}",
+            changed="nothing was changed",
+            hint="requorum check says what helps; --powered-off HOST names a host that is off already; --force stops what can be "
+            "stopped all the same, and it is then not certain that the cluster comes back by itself",
+        )
+    last = poweroff.newest(survey.members)
+    snapshot = any(map(serves, survey.members)) and all(map(has_room, survey.members))
+    odd = {member.host for member in survey.members if member.reachable and not (understood(member) or member.absent)}
+    odd |= {host.name for host in survey.hosts if host.fault}
+    plan = replace(
+        base_plan(survey, verdict, roles, run, tools, ran),
+        kind="shutdown",
+        power=replace(
+            power,
+            snapshot=snapshot,
+            not_stopped=(*power.not_stopped, *sorted(odd)),
+            certificate=poweroff.in_force(survey.members),
+            serial=last.serial + 1 if last else 1,
+        ),
+        warnings=tuple(against),
+        powered_off=verdict.unsurveyed,
+    )
+    return make.with_phases(plan, SHUTDOWN)
+
+
+def doubts(survey: Survey, verdict: Verdict) -> Iterator[str]:
+    """What keeps a certificate from saying that all logs end at one entry, and all dbs are sound."""
+    disks = [disk for member in survey.members if (disk := poweroff.disk_of(member))]
+    if verdict.start is None:
+        yield f"the disks are not proven to start as they are: {verdict.summary}"
+    else:
+        yield from (f"{left.member} must not start as it is: {left.why}" for left in verdict.start.left_behind)
+    if len({(disk.term, disk.index) for disk in disks}) > 1:
+        yield f"the logs end at different entries ({', '.join(f'{disk.member} {disk.index}' for disk in disks)})"
+    yield from (f"{disk.member}'s db was not read in full" for disk in disks if not disk.db_hash)
+    yield from (f"{name}'s disk was not read" for name in verdict.unsurveyed)
+
+
+def in_place_of(before: PowerOff | None, made: PowerOff, survey: Survey) -> PowerOff:
+    """A certificate that follows one still in force: it makes no swapped disk a good one, and forgets nothing that
+    still holds."""
+    if before is None:
+        return made
+    changed = {one.name: why for one in survey.members if (why := poweroff.contradiction(one, before))}
+    kept = [disk for disk in before.disks if disk.member in changed or not made.disk(disk.member)]
+    hashed = made if made.hash else before
+    return replace(
+        made,
+        disks=(*(disk for disk in made.disks if disk.member not in changed), *kept),
+        hash=hashed.hash,
+        hash_revision=hashed.hash_revision,
+        compacted=hashed.compacted,
+        cordoned=made.cordoned or before.cordoned,
+        snapshots=made.snapshots or before.snapshots,
+        doubts=(
+            *made.doubts,
+            *(f"{name} is not as the shutdown before left it: {why}" for name, why in changed.items()),
+        ),
+    )
+
+
+def waves(plan: Plan) -> list[list[str]]:
+    """The hosts in the order in which they go off: workers, the control plane, etcd."""
+    groups = [
+        [host.name for host in plan.power.workers],
+        [host.name for host in plan.hosts if "etcd" not in host.roles],
+        [host.name for host in plan.hosts if "etcd" in host.roles],
+    ]
+    return [group for group in groups if group]
+
+
+def announcement(plan: Plan) -> str:
+    """What the operator agrees to."""
+    power = plan.power
+    lines = [f"This STOPS {plan.cluster}: etcd, and Kubernetes' control plane where there is one."]
+    if power.drain:
+        lines.append("Every node is drained: its pods are evicted, and their emptyDir volumes deleted.")
+    if power.poweroff:
+        lines.append(f"Then these are SWITCHED OFF: {'; then '.join(map(', '.join, waves(plan)))}.")
+    return "\n".join(lines)
+
+
+def members(plan: Plan) -> tuple[PlanMember, ...]:
+    """All of them."""
+    return plan.members
+
+
+def _with(programs: Sequence[str]) -> object:
+    def hosts(plan: Plan) -> tuple[PlanHost, ...]:
+        return tuple(host for host in plan.hosts if any(host.running(programs)))
+
+    return hosts
+
+
+def _held(plan: Plan) -> tuple[PlanHost, ...]:
+    return tuple(host for host in plan.hosts if plan.power.hold and (host.services or host.pods))
+
+
+SHUTDOWN: make.Outline = [
+    ("lock every member", "lock", members),
+    (
+        "save a snapshot, verify it, and put it on every etcd host",
+        "back up",
+        lambda plan: (None,) * plan.power.snapshot,
+    ),
+    ("cordon the nodes", "cordon", lambda plan: (None,) * plan.power.cordon),
+    ("drain the workers, then the control plane's nodes", "drain", lambda plan: (None,) * bool(plan.power.drain)),
+    ("stop controller-managers and schedulers", "stop controllers", _with(CONTROLLERS)),
+    ("stop the API servers", "stop apiservers", _with(API_SERVERS)),
+    ("stop the kubelets", "stop kubelets", _with(KUBELETS)),
+    ("fence them, so that no boot starts them", "stop services", _held),
+    ("wait until every member is at one index, with one hash", "settle", None),
+    ("stop etcd, the leader last", "stop etcd", None),
+    ("read every disk in full, and write the power-off certificate", "certify", None),
+    ("unlock", "unlock", members),
+]

@@ -1,0 +1,102 @@
+"""How a cluster that serves stands: its margin, who is listed and who answers, its last shutdown and its last backup. Pure."""
+
+import datetime
+from collections.abc import Iterator, Sequence
+
+from requorum.procedures.replace import serves
+from requorum.survey.evidence import DbEvidence, LiveEvidence, LogEvidence, MemberEvidence, Peer, Survey
+from requorum.verdict import poweroff
+from requorum.verdict.brief import ago
+from requorum.verdict.values import Finding, Level
+from requorum.verdict.witnesses import majority, runs_now
+
+OLD_BACKUP = datetime.timedelta(days=7)
+
+
+def findings(survey: Survey) -> Iterator[Finding]:
+    """Nothing where no member lists the others."""
+    answers = [member.live for member in survey.members if serves(member) and isinstance(member.live, LiveEvidence)]
+    if not (listed := max((live.members for live in answers), key=len, default=())):
+        return
+    yield _margin(listed, {live.member_id for live in answers})
+    for peer in (peer for peer in listed if not peer.name):
+        role = "a learner" if peer.learner else "a voter, and counts against the quorum"
+        text = (
+            f"{peer.id:x} ({', '.join(peer.peer_urls)}) was added and has never started; it is {role}: start it, or type "
+            f"etcdctl member remove {peer.id:x}"
+        )
+        yield _of_cluster("warning", "unstarted", text)
+    for member in survey.members:
+        if text := _stranger(member, listed):
+            yield Finding(level="warning", subject=member.name, text=text, name="strangers")
+    yield from _shutdown(survey)
+    yield _backup(survey, {peer.id for peer in listed})
+
+
+def _of_cluster(level: Level, name: str, text: str) -> Finding:
+    return Finding(level=level, subject="cluster", text=text, name=name)
+
+
+def _margin(listed: Sequence[Peer], serving: set[int]) -> Finding:
+    voters = {peer.id for peer in listed if not peer.learner}
+    margin = len(voters & serving) - majority(len(voters))
+    text = (
+        f"{len(voters & serving)} of {len(voters)} voters seen to serve: {margin if margin > 0 else 'no'} more may fail"
+    )
+    if margin > 0 or len(voters) == 1:
+        return _of_cluster("info", "quorum-margin", text)
+    way = (
+        "requorum survey says how to bring the others back"
+        if voters - serving
+        else "requorum member replace NAME adds a third"
+    )
+    return _of_cluster("warning", "quorum-margin", f"{text}; {way}")
+
+
+def _stranger(member: MemberEvidence, listed: Sequence[Peer]) -> str:
+    """An impostor answers in a member's place; a zombie was removed, and runs on or lives on in a db."""
+    names = {peer.id: peer.name for peer in listed}
+    live, own = member.live, member.log.member_id if isinstance(member.log, LogEvidence) else 0
+    if isinstance(live, LiveEvidence) and own and live.member_id != own:
+        return (
+            f"an impostor answers at its endpoint, as {live.member_id:x}; its disk is {own:x}'s: ss -tlnp "
+            f"shows who listens there"
+        )
+    if own and own not in names and runs_now(member):
+        return (
+            f"a zombie: it runs as {own:x}, which the cluster does not list; requorum survey says whether to replace it"
+        )
+    if isinstance(live, LiveEvidence) and live.leader and isinstance(member.db, DbEvidence):
+        for peer in (peer for peer in member.db.peers if peer.id not in names):
+            return (
+                f"its db still lists {peer.name} ({peer.id:x}), a zombie that an upgrade to etcd 3.6 "
+                f"would bring back: upgrade to "
+                f"the newest 3.5 first, and type requorum check again"
+            )
+    return ""
+
+
+def _shutdown(survey: Survey) -> Iterator[Finding]:
+    if text := poweroff.left_cordoned(survey):
+        yield _of_cluster("warning", "cordoned", text)
+    last = poweroff.newest(survey.members)
+    text = "no power-off certificate: before an outage, type requorum shutdown"
+    if last:
+        text = (
+            f"last power-off certificate: {ago(last.at, survey.at) or poweroff.when(last)}, at revision {last.revision}"
+        )
+    yield _of_cluster("info", "power-off", text)
+
+
+def _backup(survey: Survey, ids: set[int]) -> Finding:
+    dbs = [(one.db, one.found) for one in survey.snapshots if isinstance(one.db, DbEvidence) and one.db.sound]
+    ours = [(db, found) for db, found in dbs if ids & {peer.id for peer in db.peers}]
+    if not ours:
+        return _of_cluster(
+            "info", "backup", "no backup is known: etcdctl snapshot save FILE, and name it in the inventory"
+        )
+    db, found = max(ours, key=lambda pair: pair[0].modified)
+    text = f"last backup: {ago(db.modified, survey.at) or db.modified}, at revision {db.revision} ({db.path})"
+    if found or db.modified[:10] >= str((datetime.datetime.fromisoformat(survey.at) - OLD_BACKUP).date()):
+        return _of_cluster("info", "backup", text)
+    return _of_cluster("warning", "backup", f"{text}: etcdctl snapshot save FILE takes a new one")

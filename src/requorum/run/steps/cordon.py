@@ -1,0 +1,31 @@
+"""Cordon every node that is not cordoned yet, so that the first to come back does not get all the pods."""
+
+from requorum.kubernetes import nodes
+from requorum.procedures.values import Plan
+from requorum.run import power
+from requorum.run.context import Context
+from requorum.run.power import Outcome
+from requorum.run.steptype import StepType
+
+
+def by_hand(_: Plan, __: None) -> tuple[str, ...]:
+    return ("kubectl get nodes  # note those that are SchedulingDisabled", "kubectl cordon NODE…  # all others")
+
+
+def do(context: Context, _: None) -> Outcome:
+    """Returns the nodes that a shutdown has cordoned, and leaves those that somebody else had."""
+
+    def cordon() -> Outcome:
+        if (kubectl := power.kubectl(context)) is None:
+            return Outcome()
+        every = nodes.listed(kubectl)
+        nodes.cordon(kubectl, [node.name for node in every if not node.spec.unschedulable], on=True)
+        before = tuple(node.name for node in every if node.spec.unschedulable and not node.cordoned_by_us)
+        return Outcome(done=tuple(node.name for node in every if node.name not in before), left=before)
+
+    return power.optional(context, "not every node was cordoned", cordon)
+
+
+STEP = StepType(
+    kind="cordon", does="cordons the nodes, the control plane's last", by_hand=by_hand, do=do, result=Outcome
+)

@@ -1,0 +1,68 @@
+"""Evict the pods: of the workers, then of the control plane's nodes. What does not go in time is the operator's to decide."""
+
+import time
+from concurrent.futures import ThreadPoolExecutor
+
+from requorum.errors import RequorumError
+from requorum.kubernetes import nodes
+from requorum.kubernetes.kubectl import Kubectl
+from requorum.procedures.values import Plan
+from requorum.run import power
+from requorum.run.context import Context
+from requorum.run.power import Outcome
+from requorum.run.steps import cordon
+from requorum.run.steptype import StepType
+
+AT_ONCE = 16
+TRY_SECONDS = 10.0
+"""kubectl is called anew after so long, so that a Ctrl-C is heard."""
+
+
+def by_hand(plan: Plan, _: None) -> tuple[str, ...]:
+    return (f"kubectl drain {' '.join(nodes.DRAIN)} --timeout={plan.power.drain:.0f}s NODE  # each, workers first",)
+
+
+def do(context: Context, _: None) -> Outcome:
+    """Raises RequorumError where pods are left, unless the operator lets the run go on."""
+    if not (cordoned := cordon.STEP.of(context.journal)) or cordoned.warnings:
+        return Outcome(warnings=("no node was drained",))  # kubectl would cordon them in its own name
+    outcome = power.optional(context, "not every node was drained", lambda: _all(context))
+    if not outcome.left or context.plan.power.force:
+        return outcome
+    question = "\n".join([*outcome.warnings, "If you go on, those pods end with their machines."])
+    if context.yes or not context.ask(question):
+        raise RequorumError("; ".join(outcome.warnings), hint="requorum shutdown without --drain leaves those pods")
+    return outcome
+
+
+def _all(context: Context) -> Outcome:
+    if (kubectl := power.kubectl(context)) is None:
+        return Outcome()
+    deadline = time.monotonic() + min(context.plan.power.drain, power.spare(context) - TRY_SECONDS)
+    ready = [node for node in nodes.listed(kubectl) if node.ready and node.spec.unschedulable]
+    held: dict[str, str] = {}
+    for last in (False, True):
+        names = [node.name for node in ready if node.control_plane == last]
+        with ThreadPoolExecutor(AT_ONCE) as pool:
+            held.update(zip(names, pool.map(lambda name: _one(context, kubectl, name, deadline), names), strict=True))
+    return Outcome(
+        done=tuple(name for name, why in held.items() if not why),
+        left=tuple(name for name, why in held.items() if why),
+        warnings=tuple(f"{name} was not drained in time: {why}" for name, why in held.items() if why),
+    )
+
+
+def _one(context: Context, kubectl: Kubectl, name: str, deadline: float) -> str:
+    if (left := deadline - time.monotonic()) <= 0:
+        return "its turn did not come"
+    return power.until(context, lambda: nodes.drain(kubectl, name, min(TRY_SECONDS, left)), left, lambda why: not why)
+
+
+STEP = StepType(
+    kind="drain",
+    does="evicts the pods of the workers, then of the control plane's nodes",
+    by_hand=by_hand,
+    do=do,
+    result=Outcome,
+    asks=True,
+)

@@ -1,0 +1,67 @@
+"""After a startup: the members serve one revision with one hash, and hold what the power-off certificate says they held."""
+
+from dataclasses import dataclass
+
+from requorum.errors import RequorumError
+from requorum.procedures.values import Plan
+from requorum.proof import prove
+from requorum.proof.prove import Asked, Proof
+from requorum.run.context import Context
+from requorum.run.steps import prove as proof_step
+from requorum.run.steptype import StepType
+from requorum.survey.poweroff_values import PowerOff
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Back:
+    """``proof`` is None where the members want a password. ``as_certified``: they answer with the certificate's hash."""
+
+    proof: Proof | None = None
+    as_certified: bool = False
+    warnings: tuple[str, ...] = ()
+
+
+def by_hand(plan: Plan, _: None) -> tuple[str, ...]:
+    return proof_step.by_hand(plan, None)
+
+
+def do(context: Context, _: None) -> Back:
+    """Raises RequorumError with the first thing that is not as it was."""
+    members, certificate = context.asked(), context.plan.power.certificate
+    try:
+        proof = prove.prove(members, context.least_revision, context.dead, quiet=False)
+    except prove.WantsUser as err:
+        return Back(warnings=(f"the members were not compared: {err.message}",))
+    voter = next(member for member, row in zip(members, proof.rows, strict=True) if not row.learner)
+    same = certificate is not None and _as_certified(voter, proof, certificate)
+    return Back(proof=proof, as_certified=same, warnings=(*proof.warnings, *filter(None, [proof.refuses_writes])))
+
+
+def _as_certified(member: Asked, proof: Proof, certificate: PowerOff) -> bool:
+    """False where that cannot be asked any more: a compaction changes every hash."""
+    if not certificate.hash or proof.compacted != certificate.compacted:
+        return False
+    now = proof.hash
+    if proof.revision != certificate.hash_revision:
+        if certificate.hash_revision <= proof.compacted:
+            return False
+        digest, compacted = prove.hash_at(member, certificate.hash_revision, max(row.db_size for row in proof.rows))
+        if compacted != certificate.compacted:
+            return False
+        now = f"{digest:x}"
+    if now != certificate.hash:
+        raise RequorumError(
+            f"up to revision {certificate.hash_revision} the cluster has hash {now}, and had {certificate.hash} at its shutdown",
+            hint="keep every disk; if it was restored or upgraded on purpose: requorum startup --force",
+        )
+    return True
+
+
+STEP = StepType(
+    kind="prove return",
+    does="proves that the members serve one revision with one hash, and hold what they held at the shutdown",
+    by_hand=by_hand,
+    do=do,
+    result=Back,
+    waits=proof_step.STEP.waits,
+)

@@ -1,0 +1,114 @@
+"""Before etcd stops: no writer is left, and every member has applied the same entry and answers with the same hash."""
+
+import contextlib
+import shlex
+import time
+from collections.abc import Sequence
+from dataclasses import dataclass
+
+from requorum.errors import RequorumError
+from requorum.hosts import machine
+from requorum.hosts.everywhere import at_once, in_time
+from requorum.procedures.values import Plan
+from requorum.proof import prove
+from requorum.proof.prove import Asked
+from requorum.run import power
+from requorum.run.by_hand import ctl
+from requorum.run.context import Context
+from requorum.run.steptype import StepType
+from requorum.survey.live import port_of
+
+QUIET_SECONDS = 0.2
+WRITER_SECONDS = 3.0
+"""So long a client that writes on is waited for."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Settled:
+    """Every member's ``hash`` at ``revision``, with its history ``compacted`` so far; empty where they were not compared."""
+
+    hash: str = ""
+    revision: int = 0
+    compacted: int = 0
+    warnings: tuple[str, ...] = ()
+    notes: tuple[str, ...] = ()
+
+
+def by_hand(plan: Plan, _: None) -> tuple[str, ...]:
+    rule = shlex.join(machine.rule(port_of(plan.speaker.config.endpoint)))
+    return (
+        f"# against clients that are left, on each host until etcd has stopped: ip rule add {rule}",
+        f"{ctl(plan.started)} endpoint status -w table  # until the applied index is one, and stays",
+        f"{ctl(plan.started)} endpoint hashkv",
+    )
+
+
+def do(context: Context, _: None) -> Settled:
+    """Raises RequorumError where members differ, unless the shutdown is forced. Where etcd is stopped in part already, what an
+    earlier try found stands."""
+    running = [member for member in context.members if power.runs(context, member)]
+    if len(running) < len(context.members) and (before := STEP.of(context.journal)):
+        return before
+    if 2 * len(running) <= len(context.members):
+        return Settled(warnings=("the members were not compared: no quorum ran",))
+    try:
+        seconds = (context.deadline - time.monotonic()) / 3
+        return in_time(lambda: _settle(context, at_once(context.asked_of, running)), seconds)
+    except (RequorumError, OSError) as err:
+        if not context.plan.power.force or context.interrupted():
+            with contextlib.suppress(RequorumError, OSError):
+                at_once(lambda member: power.let_in(context.host(member), member), running)
+            raise
+        return Settled(warnings=(f"the members were not found to agree: {err}",))
+
+
+def _settle(context: Context, members: Sequence[Asked]) -> Settled:
+    shut_out = _shut_out(context, members)
+    at_once(lambda member: prove.wait_healthy(member, context.dead, prove.SETTLE_SECONDS), members)
+    _renew_leases(members)
+    quiet = power.until(context, lambda: _is_quiet(members), WRITER_SECONDS, bool)
+    proof = prove.compare(members)
+    return Settled(
+        hash=proof.hash,
+        revision=proof.revision,
+        compacted=proof.compacted,
+        warnings=() if quiet else ("a client wrote until etcd stopped: next time, stop it first",),
+        notes=(f"clients were still connected, and were shut out: {', '.join(shut_out)}",) if shut_out else (),
+    )
+
+
+def _shut_out(context: Context, members: Sequence[Asked]) -> list[str]:
+    """Clients that no inventory names (a CNI, another API server) would write between one member's end and the next's."""
+    ports = [
+        (one.host, port_of(one.config.endpoint))
+        for one in members
+        if context.plan.member(one.name).deployment.supervised
+    ]
+    return sorted({address for some in at_once(lambda port: machine.shut_out(*port), ports) for address in some})
+
+
+def _renew_leases(members: Sequence[Asked]) -> None:
+    """The API servers' leases run out in the seconds after their end, and each adds an entry to the leader's log. A new leader
+    gives every lease its full time again (lessor.Promote)."""
+    rows = at_once(prove.row_of, members)
+    leader = next((member for member, row in zip(members, rows, strict=True) if row.leader), None)
+    follower = next((row for row in rows if not row.leader and not row.learner), None)
+    with contextlib.suppress(RequorumError):
+        if leader and follower and not prove.tell(leader, "lease", "list").startswith("found 0 "):
+            prove.tell(leader, "move-leader", follower.id)
+
+
+def _is_quiet(members: Sequence[Asked]) -> bool:
+    first = at_once(prove.row_of, members)
+    time.sleep(QUIET_SECONDS)
+    return len({index for row in (*first, prove.row_of(members[0])) for index in (row.index, row.applied)}) == 1
+
+
+STEP = StepType(
+    kind="settle",
+    does="shuts out the clients that are left, and waits until every member is at one index with one hash",
+    by_hand=by_hand,
+    do=do,
+    result=Settled,
+    again="always",
+)

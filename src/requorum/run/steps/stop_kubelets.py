@@ -1,0 +1,21 @@
+"""Stop kubelet on a host, until the next boot."""
+
+from requorum.procedures.shutdown import KUBELETS
+from requorum.procedures.values import Plan, PlanHost
+from requorum.run import power
+from requorum.run.context import Context
+from requorum.run.steptype import StepType
+
+
+def by_hand(_: Plan, host: PlanHost) -> tuple[str, ...]:
+    return power.stop_by_hand(host, KUBELETS)
+
+
+def do(context: Context, host: PlanHost) -> power.Outcome:
+    """Its pods run on. Workers keep theirs, for the graceful shutdown of the node."""
+    return power.stop_programs(context.connections[host.name], host, KUBELETS)
+
+
+STEP = StepType(
+    kind="stop kubelets", does="stops kubelet on a host", by_hand=by_hand, do=do, result=power.Outcome, again="always"
+)
