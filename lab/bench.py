@@ -18,7 +18,7 @@ from typing import Any
 
 import click
 
-from lab import benchfiles, benchmemory, byhand, filler
+from lab import benchfiles, benchmemory, benchpower, byhand, filler
 from lab import load as loads
 from lab.kubespray import MAIN
 from lab.lab import Lab
@@ -112,6 +112,38 @@ def bench_lab(sizes: str, rounds: int, hosts: str, kubeadm: bool, output: str) -
     if odd:
         click.echo("error: the script's phases do not look as elsewhere:\n" + "\n".join(odd), err=True)
         sys.exit(1)
+
+
+@bench.command("shutdown")
+@click.option("--mb", default=200, show_default=True, help="Size of the db in MB.")
+@click.option("--rounds", type=click.IntRange(1, 9), default=3, show_default=True, help="How often each is done.")
+@click.option("-o", "--output", type=click.Choice(["text", "json"]), default="text", show_default=True)
+def bench_shutdown(mb: int, rounds: int, output: str) -> None:
+    """The seconds of each phase of a shutdown and a startup, against the same commands in a script: the middle round of each."""
+    try:
+        lab = Lab.up(f"bench{os.getpid() % 10000}", quota=max(4 * mb << 20, QUOTA))
+        try:
+            _fill(lab, mb)
+            timed = [
+                {"by_hand": benchpower.by_hand(lab), "requorum": benchpower.by_requorum(lab)} for _ in range(rounds)
+            ]
+        finally:
+            lab.down()
+    except LabError as err:
+        raise click.ClickException(str(err)) from err
+    report: dict[str, Any] = {"db_mb": mb}
+    for command in ("shutdown", "startup"):
+        report[command] = sides = {}
+        for who in timed[0]:
+            middle = sorted((one[who][command] for one in timed), key=lambda phases: phases["total"])[rounds // 2]
+            sides[who] = {name: round(seconds, 2) for name, seconds in middle.items()}
+            if output == "text":
+                click.echo(
+                    f"{command}, {who}: " + ", ".join(f"{name} {seconds:.1f}" for name, seconds in middle.items())
+                )
+        report[f"{command}_ratio"] = round(sides["requorum"]["total"] / sides["by_hand"]["total"], 2)
+    if output == "json":
+        click.echo(json.dumps(report, indent=1))
 
 
 def _show(run: dict[str, Any]) -> None:

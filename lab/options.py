@@ -28,7 +28,7 @@ class Options:
     version ``kubernetes`` makes them; ``control_host`` adds a host with the control plane alone, made by kubeadm as well, where
     etcd is a unit on others. ``crictl`` puts that program on the hosts, which else have containerd's ctr alone.
     ``engine``: that runs etcd in a container, as Kubespray's ``etcd_deployment_type: docker`` did.
-    ``no_etcdutl``: etcd's image has none, as Kubernetes' images of 3.5.
+    ``no_etcdutl``: etcd's image has none, as Kubernetes' images of 3.5. ``ups``: the hosts have nut, or apcupsd.
     ``kubespray``: the tag whose own roles install etcd, etcd-events and kubelet, below a control plane that kubeadm makes.
     """
 
@@ -46,6 +46,7 @@ class Options:
     crictl: bool = False
     engine: str = ""
     no_etcdutl: bool = False
+    ups: str = ""
     snapshot_count: int = 100_000
     quota: int = 2_147_483_648
     etcd_dir: str = ""
