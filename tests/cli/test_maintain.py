@@ -1,0 +1,111 @@
+"""What kills a cluster slowly: ``maintain`` ends it, and ``check`` sees it coming."""
+
+import json
+import os
+import signal
+import subprocess
+import time
+from random import Random
+
+import pytest
+
+from lab import etcds
+from requorum.hosts import processes
+from requorum.rehearsal import damage
+from requorum.rehearsal.gateway import b64
+
+from .clusters import Cluster
+from .process import Requorum, argv, wait_until
+from .test_alarms import MOST, QUOTA, Make, fill, made, put, raise_alarm, type_what_it_says
+from .test_off_switch import do, named, written
+
+__all__ = ["made"]
+
+
+@pytest.mark.rotates(of=4)
+@pytest.mark.parametrize("version", etcds.VERSIONS)
+def test_history_fills_the_quota(version: str, requorum: Requorum, made: Make) -> None:
+    """What fills it is named by kind; the leader goes last; writes are taken again."""
+    full = named(made(QUOTA, QUOTA, QUOTA, version=version))
+    for key in ("pods/default/a", "pods/default/gone", "minions/n1", "cert-manager.io/certificates/default/b"):
+        put(full.first, f"/registry/{key}")
+    full.call("/v3/kv/deleterange", key=b64("/registry/pods/default/gone"))
+    fill(full, keys=10)
+    assert do(requorum, full, "maintain", "--dry-run", code=3)["done"] == []
+    revision = full.revision()
+    report = do(requorum, full, "maintain")
+    keys = {usage["kind"]: usage["keys"] for usage in report["usage"]}
+    assert keys == {"(other keys)": 10, "pods": 1, "nodes": 1, "certificates.cert-manager.io": 1}
+    assert (report["alarms"], report["alarms_left"], full.revision()) == (["NOSPACE"], [], revision)
+    assert len(report["done"]) == 4
+    assert all(one["after"] < one["before"] / 2 for one in report["done"][1:])
+    assert report["done"][-1]["action"] == next(f"defragment {db['member']}" for db in report["dbs"] if db["leader"])
+    put(full.first, "/after")
+
+
+def test_live_data_fills_the_quota(requorum: Requorum, made: Make) -> None:
+    """No compaction helps: the alarm stays, and the quota that would is named."""
+    full = named(made(0))
+    for number in range(MOST // 4):
+        put(full.first, f"/k{number}", "v" * 80_000)
+    full.kill()
+    full.replace_in_config(full.first, "quota-backend-bytes: 0", f"quota-backend-bytes: {QUOTA}")
+    full.start()
+    fill(full, keys=1)
+    report = do(requorum, full, "maintain", code=3)
+    assert report["alarms_left"] == ["NOSPACE"]
+    assert "set quota-backend-bytes to" in report["warnings"][0]
+
+
+def test_corrupt_leads_to_member_replace(requorum: Requorum, made: Make) -> None:
+    """The member that differs is named, whoever raised the alarm; what the hint says ends it."""
+    live = named(made(0, 0, 0))
+    for number in range(80):
+        put(live.first, f"/k{number}", json.dumps({"data": "v" * 200}, separators=(",", ":")))
+    do(requorum, live, "shutdown")
+    damage.value_flipped(live.members[1].data_dir, Random(1))
+    live.start()
+    raise_alarm(live, "CORRUPT")
+    said = do(requorum, live, "maintain", code=4)
+    assert "requorum member replace m2" in said
+    do(requorum, live, "member", "replace", "m2", code=3)
+    said = do(requorum, live, "maintain", code=4)
+    assert "all members have one hash now" in said
+    type_what_it_says(live, f"{said} .")
+    put(live.members[1], "/after")
+
+
+def findings(requorum: Requorum, live: Cluster, *before: str) -> dict[str, str]:
+    """What a check says, by name."""
+    words = [*before, *argv("check", "-i", live.inventory, "-o", "json")]
+    done = subprocess.run(words, env=requorum.env, capture_output=True, check=False, timeout=300)
+    assert done.stdout, done.stderr
+    return {one["name"]: f"{one['level']}: {one['text']}" for one in json.loads(done.stdout)["findings"]}
+
+
+def test_a_host_that_slept_and_a_db_that_grows(requorum: Requorum, made: Make) -> None:
+    """In a time namespace the kernel's clocks are apart as they are after a suspend."""
+    live = written(made(QUOTA))
+    assert not {"suspended", "growth"} & findings(requorum, live).keys()
+    (path,) = requorum.state.glob("history/*")
+    path.write_text(json.dumps([{**sample, "at": sample["at"] - 86400} for sample in json.loads(path.read_text())]))
+    put(live.first, "/large", "v" * (1 << 20))
+    live.call("/v3/cluster/member/add", peerURLs=["http://127.0.0.1:1"], isLearner=True)
+    found = findings(requorum, live, "unshare", "--time", "--boottime=7200", "--fork")
+    assert found["suspended"].startswith("warning: its host was suspended for")
+    assert "reaches its quota in about 3 days" in found["growth"]
+    assert "has never started; it is a learner" in found["unstarted"]
+    assert "1 of 1 voters" in found["quorum-margin"]
+
+
+@pytest.mark.rotates(of=8)
+@pytest.mark.parametrize("version", etcds.VERSIONS)
+def test_members_that_stood_still(version: str, requorum: Requorum, made: Make) -> None:
+    """No clock tells; etcd's own log does."""
+    live = written(made(0, 0, 0, version=version))
+    pids = [holder.pid for holder in processes.holders_of([member.data_dir for member in live.members])]
+    for number, seconds in ((signal.SIGSTOP, 11), (signal.SIGCONT, 0)):
+        for pid in pids:
+            os.kill(pid, number)
+        time.sleep(seconds)
+    wait_until(lambda: "it stood still" in findings(requorum, live).get("suspended", ""), "it is recognised")

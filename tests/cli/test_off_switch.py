@@ -1,0 +1,278 @@
+"""Shutdown and startup of plain processes: what is certified, what is caught, and the way on from every interruption."""
+
+import json
+import shutil
+import signal
+from collections.abc import Callable
+from pathlib import Path
+from random import Random
+from typing import Any
+
+import pytest
+
+from lab import etcds
+from requorum.etcdfiles.mvcc import verify
+from requorum.etcdfiles.wal import waldir
+from requorum.hosts import processes
+from requorum.rehearsal import audit, cluster, damage
+from requorum.rehearsal.cluster import Member
+from requorum.rehearsal.load import Load
+
+from . import clusters
+from .clusters import Cluster
+from .process import Requorum, wait_until
+from .terminal import Ask
+from .test_alarms import Make, made, put
+
+__all__ = ["made"]
+IN_TURN = pytest.mark.rotates(of=3, together=True)
+
+
+def named(live: Cluster) -> Cluster:
+    """With the name that confirms it."""
+    live.confirm = f"full-{waldir.read_log(str(live.data / 'member/wal')).cluster_id:016x}"[:13]
+    return live
+
+
+def written(live: Cluster, writes: int = 10) -> Cluster:
+    """Some keys more."""
+    for number in range(writes):
+        put(live.first, f"/k{number}")
+    return named(live)
+
+
+@pytest.fixture
+def live(made: Make) -> Cluster:
+    """Three members that serve."""
+    return written(made(0, 0, 0))
+
+
+def do(requorum: Requorum, live: Cluster, *words: object, code: int = 0) -> Any:
+    """A command, confirmed: its report, or its error."""
+    ended = requorum(*words, "-i", live.inventory, *live.yes, "-o", "json", code=code)
+    return json.loads(ended.out) if code in (0, 3) else ended.err
+
+
+def refused(requorum: Requorum, live: Cluster, *words: object) -> str:
+    """All that a startup prints which starts nothing."""
+    before = live.disks()
+    child = requorum.start("startup", "-i", live.inventory, *live.yes, *words)
+    out, err = child.communicate(timeout=300)
+    assert (child.returncode, running(live), live.disks()) == (4, [], before), err
+    return out + err
+
+
+def running(live: Cluster) -> list[str]:
+    """The members on whose files a process is."""
+    return [member.name for member in live.members if processes.holders_of([member.data_dir])]
+
+
+def certificate_of(member: Member) -> Path:
+    """Its host's copy."""
+    return Path(f"{member.data_dir}.requorum/power-off.json")
+
+
+@pytest.mark.rotates(of=4)
+@pytest.mark.parametrize("version", etcds.VERSIONS)
+def test_off_and_on(version: str, requorum: Requorum, made: Make) -> None:
+    """The certificate says what the files hold, although leases are running out; no configuration changes."""
+    live = written(made(0, 0, 0, version=version))
+    configs, revision = live.configs(), live.revision()
+    live.call("/v3/lease/grant", TTL="60")
+    certificate = do(requorum, live, "shutdown")["certificate"]
+    assert (running(live), certificate["revision"], certificate["doubts"]) == ([], revision, [])
+    for member, snapshot in zip(live.members, certificate["snapshots"], strict=True):
+        assert waldir.read_log(str(member.data_dir / "member/wal")).last == (certificate["term"], certificate["index"])
+        assert verify.verify_db(snapshot.partition(":")[2]).revision == revision
+        assert json.loads(certificate_of(member).read_text()) == certificate
+    assert do(requorum, live, "shutdown")["already"]
+    assert "requorum startup" in requorum("survey", "-i", live.inventory, code=0).out
+    back = do(requorum, live, "startup")
+    assert (back["as_certified"], back["recovery"], live.revision(), live.configs()) == (True, None, revision, configs)
+    assert "last power-off certificate" in requorum("check", "-i", live.inventory, code=3, answers=True).out
+
+
+@IN_TURN
+def test_a_writer_that_cannot_be_shut_out(requorum: Requorum, live: Cluster) -> None:
+    """It is said, and none of its acknowledged writes is lost."""
+    urls = {member.name: member.client_url for member in live.members}
+    load = Load([*urls.values()], writers=2, seed=1)
+    load.start()
+    try:
+        report = do(requorum, live, "shutdown", code=3)
+    finally:
+        load.stop()
+    assert "a client wrote until etcd stopped" in report["warnings"][0]
+    ends = {disk["index"] for disk in report["certificate"]["disks"]}
+    assert bool(report["certificate"]["doubts"]) == (len(ends) > 1)
+    do(requorum, live, "startup")
+    found = audit.audit(load.operations, urls)
+    assert found.acknowledged
+    assert not found.lost
+
+
+def _anothers(live: Cluster) -> None:
+    shutil.rmtree(live.data)
+    shutil.copytree(live.members[1].data_dir, live.data)
+
+
+CHANGES: dict[str, Callable[[Cluster], object]] = {
+    "its log is gone": lambda live: shutil.rmtree(live.data),
+    "its disk is another member's": _anothers,
+    "its log ends at entry": lambda live: clusters.cut_log_below_db(live.first),
+    "its db": lambda live: damage.value_flipped(live.data, Random(1)),
+}
+
+
+@pytest.mark.rotates(of=2)
+@pytest.mark.parametrize("said", CHANGES)
+def test_a_disk_changes_while_it_is_off(said: str, requorum: Requorum, live: Cluster) -> None:
+    """Nothing starts, and recover takes the fences over."""
+    for number in range(300):
+        put(live.first, f"/long{number}", json.dumps({"data": "v" * 200}, separators=(",", ":")))
+    do(requorum, live, "shutdown", "--hold")
+    CHANGES[said](live)
+    output = refused(requorum, live)
+    assert f"m1: {said}" in output
+    assert "requorum recover" in output
+    child = requorum.start("recover", "-i", live.inventory, *live.yes)
+    _, err = child.communicate(timeout=300)
+    assert child.returncode in (0, 3), err
+    put(live.members[1], "/after")
+
+
+@IN_TURN
+def test_every_disk_is_set_back(requorum: Requorum, live: Cluster, tmp_path: Path) -> None:
+    """With their older certificates and their logs, as virtual machines are: only the operator's copy tells."""
+    do(requorum, live, "shutdown")
+    shutil.copytree(live.root, tmp_path / "then")
+    do(requorum, live, "startup")
+    do(requorum, written(live), "shutdown")
+    shutil.rmtree(live.root)
+    (tmp_path / "then").rename(live.root)
+    output = refused(requorum, live)
+    assert "its log ends at entry" in output
+    assert "no write lost" not in output
+    do(requorum, live, "shutdown", "--force", code=3)
+    assert "its log ends at entry" in refused(requorum, live), "a second certificate does not make them good"
+    assert not do(requorum, live, "startup", "--force")["as_certified"]
+
+
+@IN_TURN
+def test_a_disk_is_set_back_beside_a_quorum(requorum: Requorum, live: Cluster, tmp_path: Path) -> None:
+    """It is not started, by a second startup either."""
+    do(requorum, live, "shutdown")
+    shutil.copytree(live.data, tmp_path / "then")
+    do(requorum, live, "startup")
+    do(requorum, written(live), "shutdown")
+    shutil.rmtree(live.data)
+    (tmp_path / "then").rename(live.data)
+    do(requorum, live, "startup", "--powered-off", "m1", code=3)
+    assert "its log ends at entry" in do(requorum, live, "startup", code=3)["warnings"][0]
+    assert running(live) == ["m2", "m3"]
+
+
+@IN_TURN
+def test_certificates_that_do_not_count_and_a_wrong_clock(requorum: Requorum, live: Cluster) -> None:
+    """Another cluster's, an older one, and one that is none are named. A clock a year before the shutdown starts nothing."""
+    own = do(requorum, live, "shutdown")["certificate"]
+    later = [{**disk, "clock": disk["clock"] + 365 * 86400} for disk in own["disks"]]
+    certificate_of(live.first).write_text(json.dumps({**own, "serial": 2, "disks": later}))
+    assert "its clock stands 365 days before the shutdown" in refused(requorum, live)
+    others = [{**own, "cluster_id": 7, "serial": 9, "disks": []}, {**own, "run": "before-off", "serial": 0}, [1]]
+    for member, other in zip(live.members, others, strict=True):
+        certificate_of(member).write_text(json.dumps(other))
+    back = do(requorum, live, "startup", code=3)
+    assert back["as_certified"]
+    for warning, said in zip(back["warnings"], ("another cluster", "an older", "cannot be read"), strict=True):
+        assert said in warning
+
+
+@IN_TURN
+def test_after_a_plain_power_cut(requorum: Requorum, three: Cluster) -> None:
+    """A start as is, with a recovery's precautions."""
+    back = do(requorum, three, "startup")
+    assert (back["recovery"]["verdict"], back["certificate"], len(running(three))) == ("start as is", None, 3)
+
+
+def test_a_startup_never_rebuilds(requorum: Requorum, one: Cluster) -> None:
+    """Not when it is forced, either."""
+    one.db.write_bytes(b"")
+    assert "rebuild" in refused(requorum, one, "--force")
+
+
+@IN_TURN
+def test_a_cluster_that_is_not_healthy(requorum: Requorum, live: Cluster) -> None:
+    """Refused; forced, it says what is not certain, and the member that lagged comes back too."""
+    processes.stop_holders([live.members[2].data_dir])
+    written(live)
+    assert "not healthy" in do(requorum, live, "shutdown", code=4)
+    assert running(live) == ["m1", "m2"]
+    assert "different entries" in do(requorum, live, "shutdown", "--force", code=3)["certificate"]["doubts"][0]
+    assert len(do(requorum, live, "startup")["proof"]["rows"]) == 3
+
+
+def test_bad_words_and_a_second_shutdown(requorum: Requorum, made: Make, on_terminal: Ask) -> None:
+    """None of them stops anything; of the snapshots of many shutdowns three stay."""
+    live = written(made(0))
+    for words in (["--back-by", "2001-01-01"], ["--kubeconfig", "/nowhere"], ["--within", "9"]):
+        requorum("shutdown", "-i", live.inventory, *words, code=2)
+    assert "holds none" in do(requorum, live, "shutdown", "--drain", code=4)
+    assert "snapshot save" in requorum("shutdown", "-i", live.inventory, "--dry-run", code=0).out
+    assert on_terminal(b"\n", "shutdown", "-i", live.inventory)[0] == 4
+    first = requorum.stopped_at("begin", "settle", 1, "shutdown", "-i", live.inventory, *live.yes, "--suspend")
+    for command in ("shutdown", "startup", "maintain"):
+        assert "is locked by run" in do(requorum, live, command, code=8)
+    assert running(live) == ["m1"]
+    work = certificate_of(live.first).parent
+    for day in "123":
+        (work / f"2001010{day}-off").mkdir()
+        (work / f"2001010{day}-off/shutdown.db").touch()
+    first.send_signal(signal.SIGCONT)
+    assert "safe to suspend" in requorum.end(first, code=0).out
+    assert sorted(path.parent.name for path in work.glob("*/shutdown.db"))[:-1] == ["20010102-off", "20010103-off"]
+
+
+@pytest.mark.rotates(of=3)
+@pytest.mark.parametrize(
+    ("within", "code", "said"), [("10m", 0, ""), ("30s", 3, "no snapshot"), ("0s", 3, "cut short")]
+)
+def test_what_must_happen_comes_first(within: str, code: int, said: str, requorum: Requorum, made: Make) -> None:
+    """However little time there is, etcd is stopped."""
+    live = written(made(0))
+    assert said in " ".join(do(requorum, live, "shutdown", "--within", within, code=code)["warnings"])
+    assert running(live) == []
+    do(requorum, live, "startup")
+
+
+@pytest.mark.rotates(of=13)
+@pytest.mark.parametrize("way", ["resume", "rollback", "startup"])
+@pytest.mark.parametrize("event", ["begin", "done"])
+@pytest.mark.parametrize("kind", ["lock", "back-up", "settle", "stop-etcd", "certify", "unlock"])
+def test_a_shutdown_is_killed(kind: str, event: str, way: str, requorum: Requorum, live: Cluster) -> None:
+    """Each of the three commands leads on, and leaves no fence and no lock."""
+    configs, revision = live.configs(), live.revision()
+    requorum.killed_at(event, kind, 1, "shutdown", "-i", live.inventory, *live.yes, "--hold")
+    if way != "startup":
+        do(requorum, live, way, requorum.run_name())
+        assert len(running(live)) == (3 if way == "rollback" else 0)
+    if way != "rollback":
+        do(requorum, live, "startup")
+    assert (live.configs(), live.revision(), len(running(live))) == (configs, revision, 3)
+    assert not list(live.root.glob("*/*.requorum/lock.json"))
+
+
+@pytest.mark.rotates(of=5)
+@pytest.mark.parametrize("event", ["begin", "done"])
+@pytest.mark.parametrize("kind", ["lock", "switch-on", "prove-return", "uncordon", "unlock"])
+def test_a_startup_is_killed(kind: str, event: str, requorum: Requorum, live: Cluster) -> None:
+    """And etcd with it, as by a power cut."""
+    revision = live.revision()
+    do(requorum, live, "shutdown", "--hold")
+    requorum.killed_at(event, kind, 1, "startup", "-i", live.inventory, *live.yes)
+    cluster.end_all_below(live.root)
+    wait_until(lambda: not running(live), "etcd has ended")
+    (run,) = requorum.state.glob("runs/*-on")
+    do(requorum, live, "resume", run.name)
+    assert (live.revision(), len(running(live))) == (revision, 3)
+    assert "stopped or running" not in requorum("runs", code=0).out

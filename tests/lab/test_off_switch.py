@@ -1,0 +1,344 @@
+"""Shutdown and startup on real hosts, with a client that writes until it is refused."""
+
+import sys
+from collections.abc import Callable, Sequence
+from functools import partial
+from typing import Any
+
+import pytest
+from ruamel.yaml import YAML
+
+from lab import ups
+from lab.lab import ROOT
+from requorum.etcdfiles.mvcc import verify
+from requorum.rehearsal.wreck import fingerprint
+
+from . import wrecks
+from .test_kubernetes import DEPLOYMENT, WEBHOOK, deploy, works
+from .world import MANIFESTS, World, frozen, thawed
+
+pytestmark = [pytest.mark.etcd, pytest.mark.timeout(2400)]
+
+Up = Callable[..., World]
+DONE, WARNED, REFUSED, UNREACHABLE, MIDWAY = 0, 3, 4, 5, 7
+UNITS, PODS = pytest.param({}, id="units"), pytest.param({"kubeadm": True}, id="static pods", marks=pytest.mark.costly)
+OFF = [
+    "lock",
+    "back up",
+    "stop controllers",
+    "stop apiservers",
+    "stop kubelets",
+    "stop services",
+    "settle",
+    "stop etcd",
+    "certify",
+    "unlock",
+]
+ON = ["lock", "switch on", "prove return", "start services", "uncordon", "wait for workloads", "unlock"]
+ALARM = """
+import sys
+from lab import lab, load
+from requorum.rehearsal.gateway import Gateway
+one = lab.Lab.load(sys.argv[1])
+gateway = Gateway(one.endpoints["node1"], context=load.context_of(one))
+gateway.call("/v3/maintenance/alarm", {"action": 1, "memberID": 7, "alarm": 1})
+"""
+
+
+def do(world: World, yes: Sequence[str], *words: object, codes: Sequence[int] = (DONE,)) -> dict[str, Any]:
+    """A command, confirmed, and its report."""
+    return world.requorum(*words, *yes, "-o", "json", codes=codes, seconds=400).answer
+
+
+def shut_down(world: World, yes: Sequence[str], *words: object) -> dict[str, Any]:
+    """Under load; then nothing runs, and all disks hold what the certificate says."""
+    with world.writing(50, count=2, patience=10):
+        certificate: dict[str, Any] = do(world, yes, "shutdown", *words)["certificate"]
+    assert {disk.last for disk in world.disks.values()} == {(certificate["term"], certificate["index"])}
+    assert {verify.verify_db(str(disk.db)).revision for disk in world.disks.values()} == {certificate["revision"]}
+    for name in world.disks:
+        assert not world.programs(name)
+        assert "prohibit" not in world.lab.ssh(name, "ip rule")
+    return certificate
+
+
+def reboot(world: World) -> None:
+    """All hosts lose their power, and get it back."""
+    world.lab.cut()
+    world.lab.boot()
+
+
+def whole(world: World) -> None:
+    """Everything runs, nothing is fenced or locked, and no acknowledged write is lost."""
+    world.running(*world.disks)
+    assert world.left_over() == []
+    world.audited()
+
+
+def cordoned(world: World) -> list[str]:
+    """The nodes that are."""
+    return world.lab.kubectl("get", "nodes", "--field-selector=spec.unschedulable=true", "-o=name").split()
+
+
+def configured(world: World) -> object:
+    """The units and manifests of all hosts."""
+    folders = [host.root / name for host in world.hosts for name in ("etc/systemd/system", "etc/kubernetes")]
+    return [fingerprint(folder) for folder in folders if folder.is_dir()]
+
+
+def rounds(world: World, count: int) -> None:
+    """Held and not, with a reboot and without."""
+    yes, before = world.yes, configured(world)
+    for number in range(count):
+        hold = number % 2 == 0
+        assert shut_down(world, yes, *["--hold"] * hold)["serial"] == number + 1
+        if number % 4 in (0, 3):
+            reboot(world)
+        for name in world.disks if hold else ():
+            world.lab.ssh(name, f"systemctl start {' '.join(world.units)}")
+            assert not world.programs(name)
+        back = do(world, yes, "startup")
+        assert (back["as_certified"], back["recovery"]) == (True, None)
+    whole(world)
+    assert configured(world) == before
+
+
+@pytest.mark.rotates(of=3)
+@pytest.mark.parametrize(
+    "options", [UNITS, *(pytest.param({"engine": name}, id=name) for name in ("docker", "podman"))]
+)
+def test_off_and_on(up: Up, options: dict[str, Any]) -> None:
+    """Held over a reboot, and plainly."""
+    rounds(up(**options), 2)
+
+
+@pytest.mark.costly
+@pytest.mark.parametrize("options", [UNITS, PODS])
+def test_ten_times_in_a_row(up: Up, options: dict[str, Any]) -> None:
+    """Nothing is ever to be recovered."""
+    rounds(up(**options), 10)
+
+
+def cut_in(world: World, yes: Sequence[str], command: str, kind: str, way: str) -> None:
+    """The power of all machines fails, the operator's too, when a phase has begun; ``way`` leads on."""
+    if command == "startup":
+        shut_down(world, yes, "--hold")
+        child = world.start("startup", *yes)
+        child.wait_for_step(kind)
+        child.kill()
+    else:
+        with world.writing(50, count=2, patience=1):
+            child = world.start("shutdown", "--hold", *yes)
+            child.wait_for_step(kind)
+            child.kill()
+            world.lab.cut()
+    reboot(world)
+    ended = child.journal()[-1]["event"] == "finished"
+    if way == "startup" or ended:
+        world.another_machine()
+        do(world, yes, "startup", codes=(DONE, WARNED))
+    elif do(world, yes, way, world.run_name(), codes=(DONE, WARNED))["schema"] == "requorum/Shutdown/v1":
+        do(world, yes, "startup")
+    whole(world)
+
+
+CUTS = [
+    *(("shutdown", kind, ("resume", "rollback", "startup")[number % 3]) for number, kind in enumerate(OFF)),
+    *(("startup", kind, ("resume", "startup")[number % 2]) for number, kind in enumerate(ON)),
+]
+
+
+@pytest.mark.rotates(of=17)
+@pytest.mark.parametrize(("command", "kind", "way"), CUTS)
+def test_the_power_fails_in_every_phase(world: World, command: str, kind: str, way: str) -> None:
+    """With units."""
+    cut_in(world, world.yes, command, kind, way)
+
+
+@pytest.mark.costly
+@pytest.mark.parametrize("command", ["shutdown", "startup"])
+def test_the_power_fails_in_every_phase_with_kubernetes(up: Up, command: str) -> None:
+    """One cluster goes through them all, and the node that was cordoned before is the only one that is afterwards."""
+    world = up(kubeadm=True)
+    world.lab.kubectl("cordon", "node2")
+    yes, more = world.yes, [("shutdown", "cordon", "resume"), ("startup", "stop services", "startup")]
+    for cut in (cut for cut in (*more, *CUTS) if cut[0] == command):
+        print(*cut, flush=True)
+        cut_in(world, yes, *cut)
+        assert cordoned(world) == ["node/node2"]
+
+
+class TestWhatGoesWrong:
+    """The rows of one table."""
+
+    pytestmark = pytest.mark.rotates(of=8, together=True)
+
+    def test_a_disk_is_swapped_and_an_address_lost(self, world: World) -> None:
+        """Each is caught before anything starts. recover takes the fences over."""
+        yes = world.yes
+        assert "is valid until" in world.requorum("shutdown", *yes, "--back-by", "2999-01-01", codes=(REFUSED,)).err
+        shut_down(world, yes, "--hold")
+        environment = world.lab.host("node1").root / "etc/etcd.env"
+        text, listen = environment.read_text(), "ETCD_LISTEN_PEER_URLS=https://"
+        environment.write_text(text.replace(f"{listen}10.88.", f"{listen}10.87."))
+        assert "node1 no longer has the address" in world.requorum("startup", *yes, codes=(REFUSED,)).err
+        environment.write_text(text)
+        world.lab.cut()
+        wrecks.lose_all(world.disk("node2"))
+        world.lab.boot()
+        assert "etcd2: its log is gone" in world.requorum("startup", *yes, codes=(REFUSED,)).err
+        assert not any(map(world.programs, world.disks))
+        for left in world.recover(codes=(DONE, WARNED))["left_fenced"]:
+            do(world, yes, "member", "replace", left["member"], codes=(DONE, WARNED))
+        do(world, yes, "startup")
+        whole(world)
+
+    def test_ssh_is_gone(self, world: World) -> None:
+        """The others come back, and that host when it answers again."""
+        yes = world.yes
+        with world.writing(50, count=2, patience=1):
+            child = world.start("shutdown", "--hold", *yes)
+            child.wait_for_step("settle")
+            frozen(child)
+            world.lab.block("node3")
+            thawed(child)
+            assert "--without node3" in world.end(child, codes=(MIDWAY,)).err
+        run = world.run_name()
+        assert do(world, yes, "resume", run, "--without", "node3", codes=(WARNED,))["safe"] == ["node1", "node2"]
+        do(world, yes, "rollback", run, "--without", "node3", codes=(WARNED,))
+        world.running("node1", "node2")
+        world.lab.unblock("node3")
+        world.lab.cut("node3")
+        world.requorum("startup", *yes, codes=(UNREACHABLE,))
+        world.lab.boot()
+        do(world, yes, "startup")
+        whole(world)
+
+    def test_the_battery_waits_for_nobody(self, world: World) -> None:
+        """One host is off already, and on another the scheduler does not stop: etcd is stopped on both that are left."""
+        yes = world.yes
+        with world.writing(50, count=2):
+            pass
+        folder = "/run/systemd/system/kube-scheduler.service.d"
+        slow = "[Service]\\nExecStop=sleep 999\\nTimeoutStopSec=999\\n"
+        world.lab.ssh("node2", f"mkdir -p {folder}; printf '{slow}' >{folder}/slow.conf; systemctl daemon-reload")
+        world.lab.cut("node3")
+        report = do(world, yes, "shutdown", "--within", "50s", codes=(MIDWAY,))
+        assert ([part["host"] for part in report["left"]], report["safe"]) == (["node2"], ["node1"])
+        assert "etcd" not in world.programs("node1") | world.programs("node2")
+        reboot(world)
+        do(world, yes, "startup")
+        whole(world)
+
+    def test_machines_go_in_their_order_and_are_woken(self, up: Up) -> None:
+        """A worker, the control plane, and etcd, of which one host has no Python."""
+        world = up(hosts=5, no_python=("node2",))
+        inventory = YAML().load(world.inventory)
+        groups = inventory["all"]["children"]
+        del groups["kube_control_plane"]["hosts"]["node5"]
+        for member in world.lab.etcdctl("member", "list")["members"]:
+            if (name := member["name"].replace("etcd", "node")) in ("node4", "node5"):
+                del groups["etcd"]["hosts"][name]
+                world.lab.ssh(name, "systemctl disable --now etcd")
+                remove = partial(
+                    world.lab.etcdctl, "member", "remove", f"{member['ID']:x}", hosts=["node1"], check=False
+                )
+                world.wait(remove, "it is removed", seconds=60)
+        YAML().dump(inventory, world.inventory)
+        yes = world.yes
+        report = do(world, yes, "shutdown", "--poweroff", "--hold")
+        assert report["off"] == ["node5", "node4", "node1", "node2", "node3"]
+        world.wait(lambda: not any(host.pid for host in world.hosts), "all are off", seconds=60)
+        world.lab.cut()
+        child = world.start("startup", *yes, "--wake", "touch wake-{host}")
+        world.wait(lambda: len([*world.folder.glob("wake-node?")]) == 5, "all are woken", seconds=60)
+        world.lab.boot()
+        world.end(child)
+        world.running("node1", "node2", "node3")
+        assert world.left_over() == []
+
+    def test_with_kubernetes(self, up: Up) -> None:
+        """A kubeconfig that does not work, a drain that never ends, one that does; the cordons are as before, the pods back."""
+        world = up(kubeadm=True)
+        yes, kubectl = world.yes, world.lab.kubectl
+        deploy(world)
+        kubectl("cordon", "node2")
+        kubectl("create", "-f", "-", given=WEBHOOK)
+        (world.folder / "bin").mkdir()
+        (world.folder / "bin/kubectl").symlink_to(world.lab.kubectl_words()[0])
+        (world.folder / "bad.conf").write_text(world.lab.kubeconfig.read_text().replace(":6443", ":1"))
+        assert "cannot be asked" in world.requorum("shutdown", *yes, "--kubeconfig=bad.conf", codes=(REFUSED,)).err
+        kubectl("create", "pdb", "all", f"--selector=app={DEPLOYMENT}", "--min-available=2")
+        words = ("--drain", "--drain-timeout=8s", "--kubeconfig", world.lab.kubeconfig)
+        assert "disruption budget" in world.requorum("shutdown", *yes, *words, codes=(MIDWAY,)).err
+        kubectl("delete", "pdb", "all")
+        for verb in ("uncordon", "cordon"):  # it is the operator's from now on
+            kubectl(verb, "node3")
+        certificate = shut_down(world, yes, "--drain", "--hold")
+        assert (certificate["cordoned"], certificate["cordoned_before"]) == (["node1"], ["node2", "node3"])
+        reboot(world)
+        back = do(world, yes, "startup")
+        assert "3 of 3 nodes are Ready" in back["notes"]
+        assert "validatingwebhookconfiguration guard" in back["notes"][-1]
+        assert cordoned(world) == ["node/node2", "node/node3"]
+        works(world, 2)
+        whole(world)
+        world.lab.cut("node3")
+        back = do(world, yes, "startup", "--powered-off=node3", "--ready-timeout=15s", codes=(WARNED,))
+        assert any("node node3 is not back" in warning for warning in back["warnings"])
+
+    def test_kubelet_kills_etcd_under_an_alarm(self, up: Up) -> None:
+        """With the probe of an older kubeadm. maintain gets it out of that loop."""
+        world = up(kubeadm=True, hosts=1)
+        yes, path = world.yes, world.lab.host("node1").root / MANIFESTS / "etcd.yaml"
+        pod = YAML().load(path)
+        (container,) = pod["spec"]["containers"]
+        container["livenessProbe"] |= {"failureThreshold": 4, "initialDelaySeconds": 0, "periodSeconds": 2}
+        container["livenessProbe"]["httpGet"]["path"] = "/health"
+        before = world.lab.ssh("node1", "pgrep -x etcd")
+        YAML().dump(pod, path.with_name(".new"))
+        path.with_name(".new").rename(path)
+        world.wait(
+            lambda: world.lab.ssh("node1", "pgrep -x etcd", check=False) not in ("", before), "a new pod", seconds=120
+        )
+        world.lab.wait_healthy()
+        world.lab.operator([sys.executable, "-c", ALARM, world.lab.name], check=True, cwd=ROOT)
+        world.wait(lambda: "etcd" not in world.programs("node1"), "kubelet kills it", seconds=120)
+        report = do(world, yes, "maintain", codes=(WARNED,))
+        assert (report["alarms"], report["alarms_left"]) == (["NOSPACE"], [])
+        assert "exclude=NOSPACE" in report["warnings"][0]
+        assert "clusterroles" in [usage["kind"] for usage in report["usage"]]
+        world.running("node1")
+
+    @pytest.mark.parametrize("daemon", ["nut", "apcupsd"])
+    def test_a_ups(self, up: Up, daemon: str) -> None:
+        """Set up as the how-to says, on one of the nodes: on battery, power back, low battery, all off, power back."""
+        world = up(ups=daemon)
+        ups.install(world.lab, "node1", world.yes[-1])
+        marker = world.lab.host("node1").root / "var/lib/requorum/ups-shutdown"
+
+        def logged(text: str) -> bool:
+            return text in world.lab.ssh(
+                "node1", "journalctl -o cat -u nut-monitor -u requorum-startup; journalctl -t requorum"
+            )
+
+        with world.writing(50, count=2, patience=1):
+            if daemon == "nut":
+                ups.start_nut(world.lab, "node1")
+                for status, said in (("OB", "on battery"), ("OL", "on line power")):
+                    ups.report(world.lab, "node1", status)
+                    world.wait(partial(logged, said), said)
+                assert not marker.exists()
+                ups.report(world.lab, "node1", "OB LB")
+            else:
+                world.lab.ssh("node1", f"ln -s {ups.HOOK} /etc/apcupsd/doshutdown")
+                world.lab.ssh("node1", "systemd-run /etc/apcupsd/apccontrol doshutdown")
+            world.wait(lambda: not any(host.pid for host in world.hosts), "all are off", seconds=150)
+        assert len({disk.last for disk in world.disks.values()}) == 1
+        if daemon == "nut":
+            ups.report(world.lab, "node1", "OL")
+        reboot(world)
+        world.wait(lambda: not marker.exists(), "the startup has run", seconds=120)
+        for said in ("node1, this machine", "every db is sound", "the same hash as at the shutdown"):
+            assert logged(said), said
+        whole(world)
