@@ -195,6 +195,14 @@ def test_after_a_plain_power_cut(requorum: Requorum, three: Cluster) -> None:
     assert (back["recovery"]["verdict"], back["certificate"], len(running(three))) == ("start as is", None, 3)
 
 
+def test_etcd_comes_up_while_a_start_is_offered(requorum: Requorum, one: Cluster) -> None:
+    """As after a slow boot: the startup looks again, and does the rest."""
+    child = requorum.stopped_at("begin", "lock", 1, "startup", "-i", one.inventory, *one.yes)
+    one.start()
+    child.send_signal(signal.SIGCONT)
+    assert "etcd was serving already" in requorum.end(child, code=0).out
+
+
 def test_a_startup_never_rebuilds(requorum: Requorum, one: Cluster) -> None:
     """Not when it is forced, either."""
     one.db.write_bytes(b"")

@@ -223,7 +223,7 @@ class TestWhatGoesWrong:
         slow = "[Service]\\nExecStop=sleep 999\\nTimeoutStopSec=999\\n"
         world.lab.ssh("node2", f"mkdir -p {folder}; printf '{slow}' >{folder}/slow.conf; systemctl daemon-reload")
         world.lab.cut("node3")
-        report = do(world, yes, "shutdown", "--within", "50s", codes=(MIDWAY,))
+        report = do(world, yes, "shutdown", "--within", "70s", codes=(MIDWAY,))
         assert ([part["host"] for part in report["left"]], report["safe"]) == (["node2"], ["node1"])
         assert "etcd" not in world.programs("node1") | world.programs("node2")
         reboot(world)

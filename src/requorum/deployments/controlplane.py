@@ -91,6 +91,7 @@ def stop(
                     hint="crictl stop, or ctr tasks kill, ends it",
                 )
             time.sleep(0.2)
+            host.call(processes.stop_commands, lines, programs, grace)  # kubelet may have begun it with its last breath
 
 
 def _running(host: Connection, pod: ControlPod) -> tuple[str, ...]:

@@ -124,7 +124,7 @@ def _answering_unseen(world: World, survey: Survey) -> tuple[str, ...]:
 
 def _must_yield(err: Exception) -> bool:
     """With the battery draining, only to another shutdown: every other run survives a stop better than a power cut."""
-    return isinstance(err, Locked) and not isinstance(err, lock.InUse)
+    return isinstance(err, lock.ShuttingDown)
 
 
 def _other_clusters(world: World) -> tuple[str, ...]:

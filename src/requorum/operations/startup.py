@@ -24,7 +24,7 @@ from requorum.reports.plan import Planned
 from requorum.reports.power import Startup
 from requorum.reports.runs import Recovery
 from requorum.reports.survey import SurveyAndVerdict
-from requorum.run import earlier, power, runbook, wayout
+from requorum.run import alive, earlier, power, runbook, wayout
 from requorum.run import journal as journals
 from requorum.run.journal import Journal
 from requorum.run.steps import pin_images, prove_return, uncordon
@@ -124,6 +124,7 @@ def _start(
     tell: Callable[[str], object],
     *,
     take_over: bool,
+    looks: int = 3,
 ) -> Startup:
     survey = _surveyed(world, off, tell)
     named = plans.with_members(world, survey, off)
@@ -135,9 +136,15 @@ def _start(
         raise NotStarted(decision.why, judged)
     if decision.way == "recover":
         tell(decision.why)
-        recovery = recover.begin(
-            plans.from_verdict(world, judged, powered_off=off), world, operator, take_over=take_over
-        )
+        try:
+            recovery = recover.begin(
+                plans.from_verdict(world, judged, powered_off=off), world, operator, take_over=take_over
+            )
+        except Refused as err:
+            if err.changed != alive.UNTOUCHED or looks == 1:
+                raise
+            tell("etcd has come up by itself meanwhile")
+            return _start(world, operator, wanted, off, tell, take_over=take_over, looks=looks - 1)
         rest = _after(recovery, world, operator, wanted, off)
         said = [text for text in recovery.warnings if text != poweroff.left_cordoned(judged.survey)]
         return replace(

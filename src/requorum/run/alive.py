@@ -16,6 +16,8 @@ from requorum.survey import live
 from requorum.survey.evidence import LiveEvidence, Peer
 from requorum.verdict.words import who_leads
 
+UNTOUCHED = "nothing was stopped or changed"
+
 
 def refuse_living(context: Context, members: Sequence[PlanMember], changed: str = "") -> None:
     """Raise Refused when one of these members answers with a leader; nothing once the run has moved or started any.
@@ -32,7 +34,7 @@ def refuse_living(context: Context, members: Sequence[PlanMember], changed: str 
         back = f" (requorum rollback {context.plan.run} takes back what this run has begun)" if begun else ""
         raise Refused(
             f"{who_leads(alive)}: a recovery stops nothing that lives",
-            changed=changed or "nothing was stopped or changed",
+            changed=changed or UNTOUCHED,
             hint="look at what it serves: requorum check; if that is to be given up all the same: requorum fence stops it, "
             f"then plan again{back}",
         )

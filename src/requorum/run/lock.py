@@ -31,8 +31,8 @@ BUSY = "busy"
 """Beside the lock: held by whatever acts on that host, so that a dropped connection's work is waited for."""
 
 
-class InUse(Locked):
-    """held by a run that is no shutdown"""
+class ShuttingDown(Locked):
+    """held by a shutdown"""
 
 
 def me(run: str, epoch: int) -> dict[str, Any]:
@@ -142,7 +142,9 @@ def take(
         if is_power_run(run) and not (take_over or host.bare) and (other := host.call(busy.hold, _busy(member))):
             if held := read(host, member):
                 raise of_another(host, member, held)
-            raise InUse(f"another command is at work on {member.name}: {other}", hint="let it end first: requorum runs")
+            raise Locked(
+                f"another command is at work on {member.name}: {other}", hint="let it end first: requorum runs"
+            )
         if host.call(files.create_exclusively, path_of(member), json.dumps(me(run, epoch)).encode()):
             return ""
     held = read(host, member)
@@ -180,7 +182,7 @@ def gate_free(host: Connection, member: PlanMember, run: str) -> None:
 
 def of_another(host: Connection, member: PlanMember, held: dict[str, Any]) -> Locked:
     """The error for a lock that another run holds."""
-    error = Locked if str(held.get("run")).endswith(SHUTDOWN) else InUse
+    error = ShuttingDown if str(held.get("run")).endswith(SHUTDOWN) else Locked
     return error(
         f"{member.name} is locked by run {held.get('run')} of {held.get('holder')} (pid {held.get('pid')})",
         hint=_way_out(host, member, str(held.get("run"))),
