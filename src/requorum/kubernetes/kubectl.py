@@ -9,6 +9,7 @@ from typing import TypeVar
 
 import msgspec
 
+from requorum import decoding
 from requorum.errors import RequorumError
 from requorum.hosts import files, programs
 from requorum.hosts.connection import Connection, Here
@@ -44,7 +45,7 @@ class Kubectl:
     def get(self, shape: type[T], *words: str, seconds: float = SECONDS) -> T:
         """Objects, as far as a shape has fields for them; raises RequorumError."""
         try:
-            return msgspec.json.decode(self.tell("get", *words, "-o=json", seconds=seconds), type=shape)
+            return decoding.from_json(self.tell("get", *words, "-o=json", seconds=seconds), shape)
         except (msgspec.DecodeError, RecursionError) as err:
             raise RequorumError(f"{self}: its answer cannot be read: {err}") from err
 

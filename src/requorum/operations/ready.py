@@ -12,6 +12,7 @@ from pathlib import Path
 import anyio
 import msgspec
 
+from requorum import decoding
 from requorum.deployments import kubelet, reach
 from requorum.errors import RequorumError
 from requorum.hosts import files, memberfiles, openssh
@@ -76,7 +77,7 @@ def check_ready(world: World, *, powered_off: Sequence[str] = ()) -> Ready:
 def last(inventory: Inventory) -> Ready | None:
     """What was last written down for these hosts; None where nothing was, or it cannot be read."""
     try:
-        return msgspec.json.decode(files.read_file(_path(inventory)), type=Ready)
+        return decoding.from_json(files.read_file(_path(inventory)), Ready)
     except (OSError, ValueError, msgspec.DecodeError):
         return None
 

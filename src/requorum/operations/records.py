@@ -7,6 +7,7 @@ from dataclasses import replace
 
 import msgspec
 
+from requorum import decoding
 from requorum.hosts import files
 from requorum.reports.runs import RunRow
 from requorum.run import journal as journals
@@ -88,7 +89,7 @@ def closed() -> tuple[list[RunRow], list[str]]:
     rows, faults = [], []
     for folder in sorted(state_folder().glob("records/*")):
         try:
-            rows.append(msgspec.json.decode(files.read_file(folder / "record.json"), type=RunRow))
+            rows.append(decoding.from_json(files.read_file(folder / "record.json"), RunRow))
         except (OSError, ValueError, msgspec.DecodeError) as err:
             faults.append(f"{folder / 'record.json'} cannot be read: {err}")
     return rows, faults

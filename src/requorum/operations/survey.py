@@ -8,6 +8,7 @@ from pathlib import Path
 import anyio
 import msgspec
 
+from requorum import decoding
 from requorum.errors import Unreachable, UsageError
 from requorum.etcd.binaries import Binaries
 from requorum.hosts import files, openssh
@@ -29,7 +30,7 @@ def judged(survey: Survey, seen_revision: int = 0) -> SurveyAndVerdict:
 def load(path: Path) -> Survey:
     """A survey out of a file, perhaps of another machine; raises UsageError."""
     try:
-        answer = msgspec.json.decode(files.read_file(path))
+        answer = decoding.from_json(files.read_file(path), object)
     except OSError as err:
         raise UsageError(f"{path}: {err.strerror}") from err
     except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as err:

@@ -18,6 +18,7 @@ from typing import Any, TypeVar
 
 import msgspec
 
+from requorum import decoding
 from requorum.errors import RequorumError, UsageError
 from requorum.hosts import files, linefile
 from requorum.hosts.connection import Connection, Connections, Here
@@ -190,7 +191,7 @@ class Journal:
 
 def _typed(written: Any, of: type[R], step: str) -> R:
     try:
-        return msgspec.convert(written, of)
+        return decoding.from_builtins(written, of)
     except msgspec.ValidationError as err:
         raise UsageError(f"what the journal says of {step} cannot be read: {err}") from err
 

@@ -11,6 +11,7 @@ from typing import Any, TypeVar
 
 import msgspec
 
+from requorum import decoding
 from requorum.errors import UsageError
 from requorum.survey.evidence import Unknown
 
@@ -29,7 +30,7 @@ def _of_kind(data: Any, among: "list[Any]") -> Any:
 def decode(raw: bytes, kind: type[T]) -> T:
     """A value of a dataclass type from JSON; raises UsageError when it is none."""
     try:
-        value = _build(msgspec.json.decode(raw), kind)
+        value = _build(decoding.from_json(raw, object), kind)
     except (msgspec.DecodeError, TypeError, ValueError, RecursionError) as err:
         raise UsageError(f"not a {kind.__name__}: {err}") from err
     assert isinstance(value, kind)
@@ -53,4 +54,4 @@ def _build(data: Any, kind: Any) -> Any:
         hints = typing.get_type_hints(kind)
         known = {field.name for field in dataclasses.fields(kind)}
         return kind(**{name: _build(value, hints[name]) for name, value in data.items() if name in known})
-    return msgspec.convert(data, kind)
+    return decoding.from_builtins(data, kind)

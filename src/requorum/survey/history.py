@@ -7,6 +7,7 @@ from dataclasses import dataclass
 
 import msgspec
 
+from requorum import decoding
 from requorum.deployments import kinds
 from requorum.errors import RequorumError
 from requorum.hosts import files, machine, net
@@ -54,7 +55,7 @@ def of(host: Connection, member: MemberEvidence, db_in_use: int) -> History:
     with contextlib.suppress(OSError, RuntimeError):
         path = state_folder() / "history" / f"{key_of(f'{member.live.cluster_id:x}', member.name)}.json"
         with contextlib.suppress(OSError, ValueError, msgspec.DecodeError):
-            samples[:0] = _thinned(msgspec.json.decode(files.read_file(path), type=list[Sample]))
+            samples[:0] = _thinned(decoding.from_json(files.read_file(path), list[Sample]))
         files.make_dir(path.parent)
         files.write_durably(path, msgspec.json.encode(samples))
     return History(samples=tuple(samples), log=log.get("etcd.log", ""))

@@ -6,6 +6,7 @@ from pathlib import Path
 
 import msgspec
 
+from requorum import decoding
 from requorum.errors import RequorumError, Unreachable
 from requorum.hosts import files
 from requorum.hosts.connection import Connection, Here
@@ -32,7 +33,7 @@ def with_certificates(host: Connection, member: MemberEvidence) -> MemberEvidenc
 
 def _read(host: Connection, path: Path) -> PowerOff | Unknown:
     try:
-        return msgspec.json.decode(host.call(files.read_file, path), type=PowerOff)
+        return decoding.from_json(host.call(files.read_file, path), PowerOff)
     except (FileNotFoundError, NotADirectoryError):
         return Unknown(unknown="")
     except Unreachable:
