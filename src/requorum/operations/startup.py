@@ -129,7 +129,7 @@ def _start(
     survey = _surveyed(world, off, tell)
     named = plans.with_members(world, survey, off)
     before = earlier.look(survey, world.connections, take_over=take_over)
-    judged = surveys.judged(poweroff.ignored(survey) if wanted.force else survey)
+    judged = surveys.judged(poweroff.ignored(survey) if wanted.force else poweroff.vouched(survey))
     clocks, notes = _clocks(world, survey, force=wanted.force)
     decision = procedure.decide(judged.survey, judged.verdict, interrupted=before.interrupted or wanted.force)
     if decision.way == "refuse":
@@ -140,8 +140,8 @@ def _start(
             recovery = recover.begin(
                 plans.from_verdict(world, judged, powered_off=off), world, operator, take_over=take_over
             )
-        except Refused as err:
-            if err.changed != alive.UNTOUCHED or looks == 1:
+        except alive.Lives:
+            if looks == 1:
                 raise
             tell("etcd has come up by itself meanwhile")
             return _start(world, operator, wanted, off, tell, take_over=take_over, looks=looks - 1)

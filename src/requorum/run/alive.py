@@ -16,7 +16,9 @@ from requorum.survey import live
 from requorum.survey.evidence import LiveEvidence, Peer
 from requorum.verdict.words import who_leads
 
-UNTOUCHED = "nothing was stopped or changed"
+
+class Lives(Refused):
+    """etcd serves, and nothing was stopped"""
 
 
 def refuse_living(context: Context, members: Sequence[PlanMember], changed: str = "") -> None:
@@ -32,9 +34,9 @@ def refuse_living(context: Context, members: Sequence[PlanMember], changed: str 
     if alive:
         begun = bool(changed)
         back = f" (requorum rollback {context.plan.run} takes back what this run has begun)" if begun else ""
-        raise Refused(
+        raise (Refused if begun else Lives)(
             f"{who_leads(alive)}: a recovery stops nothing that lives",
-            changed=changed or UNTOUCHED,
+            changed=changed or "nothing was stopped or changed",
             hint="look at what it serves: requorum check; if that is to be given up all the same: requorum fence stops it, "
             f"then plan again{back}",
         )

@@ -4,6 +4,7 @@ from collections.abc import Iterator, Sequence
 from dataclasses import replace
 
 from requorum.survey.evidence import (
+    SHORT,
     STARTUP,
     Checked,
     DbEvidence,
@@ -52,6 +53,21 @@ def ignored(survey: Survey) -> Survey:
     return replace(survey, members=tuple(replace(one, power_off=none, power_off_here=none) for one in survey.members))
 
 
+def vouched(survey: Survey) -> Survey:
+    """The survey for a startup. Where every disk holds just what was certified, a log file that ends right behind that has lost
+    nothing: etcd was ended as it opened it."""
+    certificate = in_force(survey.members)
+    if not certificate or not all(unchanged(one, certificate) for one in survey.members):
+        return survey
+    members = (
+        replace(one, log=replace(one.log, end="clean"))
+        if isinstance(one.log, LogEvidence) and one.log.end == SHORT
+        else one
+        for one in survey.members
+    )
+    return replace(survey, members=tuple(members))
+
+
 def disk_of(member: MemberEvidence) -> Disk | None:
     """What a certificate says of a member; None where it lacks a log or a db."""
     log, db, config = member.log, member.db, member.config
@@ -96,8 +112,11 @@ def contradiction(member: MemberEvidence, certificate: PowerOff) -> str:
         return f"its log ends at entry {log.last_index}, and ended at {then.index}"
     if db.revision < then.revision:
         return f"its db is at revision {db.revision}, and was at {then.revision}"
-    if not db.sound or not log.end_is_read or log.refusals:
-        return f"its {'log' if db.sound else 'db'} is damaged"
+    if not db.sound:
+        return "its db is damaged"
+    # At each start etcd cuts its log behind the last record, and then reserves the room again (fileutil.ZeroToEnd).
+    if log.refusals or not (log.end_is_read or log.end == SHORT):
+        return ": ".join(["its log is damaged", *log.refusals[:1]])
     if isinstance(db.footing, Footing) and db.footing.kind in ("altered", "refuted"):
         return "its db holds what its log did not write"
     return ""
