@@ -17,6 +17,7 @@ from requorum.run import journal as journals
 from requorum.run.context import Context
 from requorum.run.journal import Journal
 from requorum.run.steptype import StepType, nothing_to_undo
+from requorum.survey import poweroff
 
 CLUSTER = "the cluster"
 
@@ -110,6 +111,7 @@ def _lock(context: Context, member: PlanMember, left: dict[str, str]) -> bool:
 
 def _unlock(context: Context, member: PlanMember, left: dict[str, str], *, inherited: bool) -> None:
     try:
+        poweroff.reopen(context.host(member), member.place, member.config, context.plan.run)
         lock.release(context.host(member), member, context.plan.run, inherited=inherited)
         context.journal.write(journals.UNDONE, _lock_of(context.journal, member), member.name)
     except (RequorumError, OSError) as err:

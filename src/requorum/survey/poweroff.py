@@ -61,3 +61,10 @@ def close(host: Connection, place: Place, config: MemberConfig, run: str, *, aga
         if isinstance(certificate := _read(*copy), PowerOff) and (again or not certificate.closed_by):
             with contextlib.suppress(OSError):
                 write(*copy, replace(certificate, closed_by=run))
+
+
+def reopen(host: Connection, place: Place, config: MemberConfig, run: str) -> None:
+    """Undo :func:`close`: the run was rolled back, so the disks are those again that the certificate is about."""
+    for copy in _copies(host, place, config):
+        if isinstance(certificate := _read(*copy), PowerOff) and certificate.closed_by == run:
+            write(*copy, replace(certificate, closed_by=""))
