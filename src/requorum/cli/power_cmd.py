@@ -86,17 +86,22 @@ def shutdown(
     )
     if not dry_run:
         operator = consent.operator(yes, confirm, output)
-        done = operation.shut_down(
-            where, operator, wanted, back_by=day, powered_off=powered_off, within=limit, take_over=take_over
-        )
+        code = errors.DONE
         try:
-            return render_power.shutdown(done, output, options.again(where))
+            done = operation.shut_down(
+                where, operator, wanted, back_by=day, powered_off=powered_off, within=limit, take_over=take_over
+            )
+            code = render_power.shutdown(done, output, options.again(where))
+        except errors.RequorumError as err:
+            code = err.exit_code
+            raise
         finally:
-            if within is not None and (done.left or done.warnings):
-                _leave_soon(errors.StoppedMidway.exit_code if done.left else errors.DONE_WITH_WARNINGS)
+            if code and within is not None:
+                _leave_soon(code)
+        return code
     with hosts.opened(where, powered_off) as world:
         plan = operation.plan_shutdown(
-            world, wanted, back_by=day, powered_off=powered_off, within=limit, take_over=take_over
+            where, world, wanted, back_by=day, powered_off=powered_off, within=limit, take_over=take_over
         ).plan
     if options.for_programs(output):
         render.data(plan, output, [plan.cluster])

@@ -36,7 +36,10 @@ def shutdown(done: Shutdown, output: str, where: Sequence[str]) -> int:
         raise errors.StoppedMidway(
             "; ".join(f"{part.host}: {part.why}" for part in done.left),
             changed="no member's data was changed; what could be stopped is stopped",
-            hint="requorum shutdown --force tries again, requorum startup switches everything back on",
+            hint=(
+                "requorum shutdown --force tries again (with --hold, nothing can restart etcd), requorum "
+                "startup switches everything back on"
+            ),
         )
     return errors.DONE_WITH_WARNINGS if done.warnings else errors.DONE
 

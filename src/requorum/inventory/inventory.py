@@ -63,7 +63,8 @@ class Accepted:
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Inventory:
     """The hosts of one cluster. ``tools`` is where to look for etcd's programs first, ``others`` how the etcds of other clusters
-    are deployed on the same hosts, by what each is called. ``workers`` have no other role: they are only switched off and on."""
+    are deployed on the same hosts, by what each is called. ``workers`` have no other role: they are only switched off and on.
+    ``main`` is the inventory of the main cluster, where this is that of another."""
 
     path: Path
     cluster: str
@@ -74,6 +75,7 @@ class Inventory:
     others: Mapping[str, Named] = field(default_factory=dict)
     accepted: tuple[Accepted, ...] = ()
     workers: tuple[Host, ...] = ()
+    main: "Inventory | None" = None
 
     @property
     def folder(self) -> Path:
@@ -100,7 +102,15 @@ def of_another(inventory: Inventory, name: str) -> Inventory:
         ),
         snapshots=(),
         others={},
+        main=inventory,
     )
+
+
+def neighbours(inventory: Inventory) -> dict[str, Inventory]:
+    """The other clusters on the same hosts, by what ``--cluster`` calls them."""
+    main = inventory.main or inventory
+    every = {main.cluster: main} | {name: of_another(main, name) for name in main.others}
+    return {name: one for name, one in every.items() if one.cluster != inventory.cluster}
 
 
 def load(path: Path) -> Inventory:

@@ -42,7 +42,7 @@ def power_off(plan: Plan, connections: Connections, at: Where, report: Shutdown,
     """Switch a plan's hosts off, wave by wave, by a ``deadline`` on the monotonic clock. Returns the report with
     what came of it."""
     addresses = {host.name: host.address for host in plan.power.workers}
-    wanted = {*report.safe, *(part.host for part in report.left)}
+    wanted = {*report.safe, *plan.power.shared, *(part.host for part in report.left)}
     waves = [[name for name in wave if name in wanted] for wave in shutdown.waves(plan)]
     faults: dict[str, str] = {}
     own: list[Connection] = []

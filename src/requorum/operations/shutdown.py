@@ -7,18 +7,17 @@ import time
 from collections.abc import Sequence
 from dataclasses import replace
 
-from requorum.errors import Locked, RequorumError, UsageError
+from requorum.errors import Locked, RequorumError, Unreachable, UsageError
 from requorum.hosts import net
-from requorum.hosts.everywhere import at_once, in_time
-from requorum.kubernetes import nodes, objects
-from requorum.operations import check, hosts, machines, recover
+from requorum.hosts.everywhere import in_time
+from requorum.operations import hosts, machines, recover
 from requorum.operations import plan as plans
+from requorum.operations import shutdown_checks as checks
 from requorum.operations import survey as surveys
 from requorum.operations.hosts import Where, World
 from requorum.operations.operator import Operator
 from requorum.procedures import shutdown as procedure
 from requorum.procedures.values import Plan, Power
-from requorum.proof.kubernetes import kubectl_for
 from requorum.reports.plan import Planned
 from requorum.reports.power import Shutdown
 from requorum.reports.runs import PartLeft
@@ -26,7 +25,7 @@ from requorum.run import earlier, fetch, last_resort, lock, power, runbook, wayo
 from requorum.run.journal import Journal
 from requorum.run.steps import certify
 from requorum.survey import gather
-from requorum.survey.evidence import SHUTDOWN, DbEvidence, Survey
+from requorum.survey.evidence import SHUTDOWN, Survey
 from requorum.verdict import poweroff
 
 REACH, CHECKS, LAST_RESORT, MACHINES = 0.15, 0.15, 0.25, 0.2
@@ -35,6 +34,7 @@ LEAST_REACH_SECONDS = 5.0
 
 
 def plan_shutdown(
+    at: Where,
     world: World,
     wanted: Power,
     *,
@@ -55,32 +55,38 @@ def plan_shutdown(
         if math.isinf(within) or _must_yield(err):
             raise
         before = earlier.Earlier()
+    others = checks.other_clusters(world, survey, CHECKS * within)
     wanted = replace(
         wanted,
-        not_stopped=_answering_unseen(world, survey),
+        not_stopped=checks.answering_unseen(world, survey),
+        shared=tuple(sorted({name for names in others.values() for name in names})),
         force=wanted.force or math.isfinite(within),
         workers=tuple(host for host in workers if host.name not in powered_off),
     )
+    beside = procedure.running_beside(others, wanted)
     run, tools = plans.new_run() + SHUTDOWN, world.programs.folder if world.programs else ""
     if procedure.is_down(survey, wanted) and not before.interrupted:
         down = replace(
             procedure.base_plan(survey, verdict, {}, run, tools, ()),
             kind="shutdown",
             power=wanted,
-            warnings=_other_clusters(world),
+            warnings=beside,
         )
         return Planned(survey=survey, verdict=verdict, plan=down)
     plans.gate_powered_off(world, survey, () if wanted.force else off)
     against = [f"what runs on {name} is not stopped: {why}" for name, why in silent.items()]
     against += procedure.objections(survey, verdict, off)
+    against += checks.of_workers(at, wanted, back_by) if math.isinf(within) else ()
     try:
-        more, pointed_out, kubernetes = in_time(lambda: _checks(world, survey, wanted, back_by), CHECKS * within)
+        more, pointed_out, kubernetes = in_time(
+            lambda: checks.of_cluster(world, survey, wanted, back_by), CHECKS * within
+        )
     except (RequorumError, OSError) as err:
         more, pointed_out, kubernetes = [f"not everything was checked: {err}"], [], False
     cordon = kubernetes and (bool(wanted.drain) or not wanted.suspend)
     wanted = replace(wanted, cordon=cordon, drain=wanted.drain * cordon)
     made = procedure.shutdown_plan(survey, verdict, wanted, [*against, *more], run=run, tools=tools, ran=before.ran)
-    made = replace(made, warnings=(*made.warnings, *pointed_out, *_other_clusters(world)))
+    made = replace(made, warnings=(*made.warnings, *pointed_out, *beside))
     return Planned(survey=survey, verdict=verdict, plan=runbook.written_out(made))
 
 
@@ -103,72 +109,19 @@ def _surveyed(world: World, off: Sequence[str], within: float) -> tuple[Survey, 
         lambda host: gather.survey_member(host, world.connections[host.name], world.programs, in_full=False),
         seconds,
     )
-    return look()
-
-
-def _answering_unseen(world: World, survey: Survey) -> tuple[str, ...]:
-    """The members whose hosts were not reached, and that answer their peers."""
-    seen = [member for member in survey.members if procedure.understood(member)]
-    peers = {peer for member in seen if isinstance(member.db, DbEvidence) for peer in member.db.peers}
-    tried = [
-        (peer.name, url)
-        for peer in peers
-        for url in peer.peer_urls
-        if peer.name not in {"", *(one.name for one in seen)}
-    ]
-    with contextlib.suppress(RequorumError):
-        answers = at_once(lambda pair: world.connections[seen[0].host].call(net.answers, pair[1], 1.0), tried)
-        return tuple(sorted({name for (name, _), answered in zip(tried, answers, strict=True) if answered}))
-    return ()
+    try:
+        return in_time(look, max(within / 2, power.MUST_SECONDS))
+    except TimeoutError as err:
+        raise Unreachable(
+            "no host has told in time what it runs",
+            changed="nothing was stopped",
+            hint="on each host: systemctl poweroff",
+        ) from err
 
 
 def _must_yield(err: Exception) -> bool:
     """With the battery draining, only to another shutdown: every other run survives a stop better than a power cut."""
     return isinstance(err, lock.ShuttingDown)
-
-
-def _other_clusters(world: World) -> tuple[str, ...]:
-    return tuple(
-        f"the cluster {name} on these hosts is not stopped by this: requorum shutdown --cluster {name}, before they go off"
-        for name in world.inventory.others
-    )
-
-
-def _checks(
-    world: World, survey: Survey, wanted: Power, back_by: datetime.date | None
-) -> tuple[list[str], list[str], bool]:
-    """What speaks against a shutdown, what is only pointed out, and whether Kubernetes can be told."""
-    proof, fault, _ = check.compared(world, survey)
-    against, pointed_out = (
-        [*filter(None, [fault, proof.refuses_writes if proof else ""])],
-        [*procedure.under_way(survey)],
-    )
-    certificates = check.certificates_of(world, survey)
-    if back_by:
-        end = datetime.datetime.combine(back_by, datetime.time.max, datetime.UTC)
-        against += procedure.expiring(certificates, end.timestamp())
-    else:
-        pointed_out += procedure.expiring(certificates, procedure.soon(time.time()))
-    kubectl = None
-    try:
-        ways = [world.connections[host.name] for host in survey.hosts if not host.unreachable]
-        kubectl = kubectl_for(check.serving(world, survey)[0], wanted.kubeconfig, ways) if proof else None
-        if kubectl:
-            every, workloads = at_once(lambda listed: listed(kubectl), (nodes.listed, nodes.workloads))
-            pointed_out += objects.under_way(every, workloads)
-            pointed_out += _unnamed(world, [node.name for node in every]) if wanted.poweroff else ()
-        elif proof and (wanted.drain or wanted.kubeconfig):
-            against.append("--drain and --kubeconfig are for Kubernetes, and this etcd holds none under /registry")
-    except RequorumError as err:
-        against.append(f"no node is cordoned: {err.message}" + (f" ({err.hint})" if err.hint else ""))
-        return against, pointed_out, False
-    return against, pointed_out, kubectl is not None
-
-
-def _unnamed(world: World, names: Sequence[str]) -> list[str]:
-    known = {host.name.lower().partition(".")[0] for host in (*world.inventory.hosts, *world.inventory.workers)}
-    others = objects.some([name for name in names if name.partition(".")[0] not in known])
-    return [f"only the inventory's hosts are switched off, and none of them is called {others}"] if others else []
 
 
 def shut_down(
@@ -187,7 +140,7 @@ def shut_down(
     deadline = time.monotonic() + within
     with hosts.opened(at, powered_off) as world:
         planned = plan_shutdown(
-            world, wanted, back_by=back_by, powered_off=powered_off, within=within, take_over=take_over
+            at, world, wanted, back_by=back_by, powered_off=powered_off, within=within, take_over=take_over
         )
         plan = planned.plan
         operator.gate_name(plan.cluster)
@@ -276,7 +229,7 @@ def _already(planned: Planned) -> Shutdown:
 def _report(plan: Plan, journal: Journal | None) -> Shutdown:
     certificate = certify.STEP.of(journal) if journal else None
     said = power.outcomes(journal) if journal else []
-    unsafe = {*plan.power.not_stopped, *(journal.left_out if journal else ())}
+    unsafe = {*plan.power.not_stopped, *plan.power.shared, *(journal.left_out if journal else ())}
     return Shutdown(
         run=plan.run,
         cluster=plan.cluster,

@@ -47,6 +47,21 @@ def objections(survey: Survey, verdict: Verdict, powered_off: Collection[str]) -
     yield from (f"{finding.subject}: {finding.text}" for finding in verdict.findings if finding.level == "danger")
 
 
+def running_beside(others: Mapping[str, Sequence[str]], power: Power) -> tuple[str, ...]:
+    """A warning for each other cluster that runs on these hosts; raises Refused where they are to go off under it, unforced."""
+    told = tuple(
+        f"the cluster {name} runs on {', '.join(hosts)} too, and this does not stop it: requorum shutdown --cluster {name}"
+        for name, hosts in others.items()
+    )
+    if told and power.poweroff and not power.force:
+        raise Refused(
+            "; ".join(told),
+            changed="nothing was changed",
+            hint="shut them down one by one, the main cluster first, and add --poweroff to the last",
+        )
+    return told
+
+
 def has_room(member: MemberEvidence) -> bool:
     """For one more copy of its db."""
     return not isinstance(member.place, Place) or member.place.free >= getattr(member.db, "total_size", 0) + SPARE_BYTES

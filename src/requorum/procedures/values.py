@@ -81,7 +81,7 @@ class Power:
     node is drained), ``kubeconfig`` a file on the operator's machine. ``ready_seconds`` is how long nodes are
     waited for, and then workloads. ``serial`` is that of the certificate that a shutdown writes, ``certificate``
     what a startup is held against. ``not_stopped`` are hosts or members of which something runs, or may, that a
-    shutdown cannot stop."""
+    shutdown cannot stop; on the hosts in ``shared`` the etcd of another cluster runs on."""
 
     drain: float = 0.0
     hold: bool = False
@@ -94,6 +94,7 @@ class Power:
     cordon: bool = False
     workers: tuple[PlanHost, ...] = ()
     not_stopped: tuple[str, ...] = ()
+    shared: tuple[str, ...] = ()
     serial: int = 0
     certificate: PowerOff | None = None
 

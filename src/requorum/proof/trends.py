@@ -88,6 +88,6 @@ def longest_pause(log: str, since: float) -> float:
                 {"ts": f"{plain[1]}Z", "exceeded-duration": plain[2]} if plain else json.loads(line[line.index("{") :])
             )
             if datetime.datetime.fromisoformat(said["ts"]).timestamp() >= since:
-                parts = re.findall(r"([\d.]+)([^\d.]+)", said["exceeded-duration"])
+                parts = re.findall(r"([\d.]{1,20})([^\d.]+)", said["exceeded-duration"])
                 longest = max(longest, sum(float(number) * _UNITS.get(unit, 0) for number, unit in parts))
     return longest

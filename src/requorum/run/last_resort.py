@@ -18,6 +18,7 @@ from requorum.procedures.shutdown import API_SERVERS, CONTROLLERS, KUBELETS
 from requorum.procedures.values import Plan, PlanHost, PlanMember
 from requorum.run import power
 from requorum.run.context import folders_of
+from requorum.run.steps import stop_services
 
 
 def stop_everything(plan: Plan, connections: Connections, seconds: float) -> dict[str, str]:
@@ -27,17 +28,21 @@ def stop_everything(plan: Plan, connections: Connections, seconds: float) -> dic
     def stop(host: PlanHost) -> str:
         connection = connections[host.name]
         writers = partial(power.stop_programs, connection, host, (*CONTROLLERS, *API_SERVERS, *KUBELETS))
-        etcds = [
-            partial(_stop_etcd, connection, plan, one, seconds / 4) for one in plan.members if one.host == host.name
+        members = [one for one in plan.members if one.host == host.name]
+        acts: list[tuple[str, Callable[[], object]]] = [
+            *(("etcd may still run", partial(_stop_etcd, connection, plan, one, seconds / 4)) for one in members),
+            ("Kubernetes may still run", writers),
+            *(("etcd may still run", partial(power.gate_restart, connection, plan, one, deadline)) for one in members),
         ]
+        if plan.power.hold and (host.services or host.pods):
+            acts.append(("Kubernetes is not fenced", partial(stop_services.fence, connection, host, plan.run)))
         with contextlib.suppress(RequorumError, OSError):
             in_time(writers, seconds / 4)
-        acts: list[tuple[str, Callable[[], object]]] = [*(("etcd", one) for one in etcds), ("Kubernetes", writers)]
         for what, act in acts:
             try:
                 in_time(act, deadline - time.monotonic())
             except (RequorumError, OSError) as err:
-                return f"{what} may still run: {err}"
+                return f"{what}: {err}"
         return ""
 
     return {host.name: why for host, why in zip(plan.hosts, at_once(stop, plan.hosts), strict=True) if why}

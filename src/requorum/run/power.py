@@ -25,6 +25,8 @@ from requorum.survey.live import port_of
 T = TypeVar("T")
 MUST_SECONDS = 30.0
 """Of a time limit, so much is kept for stopping the writers and etcd."""
+RESTART_SECONDS = 2.0
+"""So long a plain process is watched after its end: runit and supervisord start it again after one second."""
 GRACE_SECONDS = 5.0
 """An API server waits a minute for its watchers to leave. It keeps no state, and takes no new request meanwhile."""
 
@@ -130,6 +132,22 @@ def stop_member(host: Connection, plan: Plan, member: PlanMember) -> None:
         kind.fence(host, member.deployment, plan.run)
     kind.stop(host, member.deployment, folders_of(member))
     let_in(host, member)
+
+
+def gate_restart(host: Connection, plan: Plan, member: PlanMember, deadline: float) -> None:
+    """Raise RequorumError where a member does not stay stopped. Who has started a plain process is not known."""
+    if not member.deployment.supervised and not plan.power.hold:
+        time.sleep(max(min(RESTART_SECONDS, (deadline - time.monotonic()) / 2), 0))
+    if host.call(processes.holders_of, folders_of(member)):
+        raise restarted([member.name])
+
+
+def restarted(names: Sequence[str]) -> RequorumError:
+    """The error for members that were stopped, and run."""
+    return RequorumError(
+        f"something has started the etcd of {', '.join(names)} again",
+        hint="where a supervisor does that: requorum shutdown --hold --force fences it",
+    )
 
 
 def let_in(host: Connection, member: PlanMember) -> None:

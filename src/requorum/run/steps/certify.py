@@ -4,7 +4,6 @@ from pathlib import Path
 
 import anyio.from_thread
 
-from requorum.errors import RequorumError
 from requorum.hosts.connection import Here
 from requorum.hosts.everywhere import at_once
 from requorum.procedures import shutdown
@@ -35,10 +34,8 @@ def do(context: Context, _: None) -> PowerOff:
     survey = anyio.from_thread.run(look_again.survey_again, plan, context.connections, context.programs)
     look_again.gate_silent(survey)
     if running := [member.name for member in survey.members if runs_now(member)]:
-        raise RequorumError(
-            f"something has started the etcd of {', '.join(running)} again",
-            hint="where a supervisor does that: requorum shutdown --hold --force fences it",
-        )
+        raise power.restarted(running)
+    at_once(lambda member: power.gate_restart(context.host(member), plan, member, context.deadline), context.members)
     made = shutdown.in_place_of(plan.power.certificate, _certificate(context, survey), survey)
     poweroff.write(Here(), context.journal.folder / poweroff.NAME, made)
     at_once(lambda member: poweroff.keep(context.host(member), member.place, member.config, made), context.members)

@@ -9,6 +9,7 @@ from requorum.deployments.runnames import is_power_run
 from requorum.deployments.staticpod.values import ControlPod
 from requorum.deployments.values import BY_HAND
 from requorum.hosts import units
+from requorum.hosts.connection import Connection
 from requorum.procedures.values import Plan, PlanHost
 from requorum.run.alive import refuse_living
 from requorum.run.context import Context
@@ -41,9 +42,13 @@ def do(context: Context, host: PlanHost) -> Stopped:
 
 def stop(context: Context, host: PlanHost) -> Stopped:
     """Whatever lives."""
-    connection = context.connections[host.name]
-    controlplane.fence(connection, host.pods, context.plan.run)
-    connection.call(units.fence, [service.unit for service in host.services], context.plan.run, shared=True)
+    return fence(context.connections[host.name], host, context.plan.run)
+
+
+def fence(connection: Connection, host: PlanHost, run: str) -> Stopped:
+    """The same, in the name of a run."""
+    controlplane.fence(connection, host.pods, run)
+    connection.call(units.fence, [service.unit for service in host.services], run, shared=True)
     controlplane.stop(connection, host.pods)
     return Stopped(stopped=(*(pod.program for pod in host.pods), *(service.unit for service in host.services)))
 

@@ -1,0 +1,112 @@
+"""What a shutdown asks before it stops anything, beyond the survey."""
+
+import contextlib
+import datetime
+import time
+from collections.abc import Sequence
+
+from requorum.errors import RequorumError
+from requorum.hosts import net
+from requorum.hosts.everywhere import at_once, in_time
+from requorum.inventory.inventory import Host, neighbours
+from requorum.kubernetes import nodes, objects
+from requorum.operations import check, hosts
+from requorum.operations.hosts import Where, World
+from requorum.procedures import shutdown as procedure
+from requorum.procedures.values import Power
+from requorum.proof.kubernetes import kubectl_for
+from requorum.survey import gather
+from requorum.survey.certificates import of_kubernetes
+from requorum.survey.evidence import DbEvidence, Survey
+from requorum.verdict.witnesses import runs_now
+
+
+def answering_unseen(world: World, survey: Survey) -> tuple[str, ...]:
+    """The members whose hosts were not reached, and that answer their peers."""
+    seen = [member for member in survey.members if procedure.understood(member)]
+    peers = {peer for member in seen if isinstance(member.db, DbEvidence) for peer in member.db.peers}
+    tried = [
+        (peer.name, url)
+        for peer in peers
+        for url in peer.peer_urls
+        if peer.name not in {"", *(one.name for one in seen)}
+    ]
+    with contextlib.suppress(RequorumError):
+        answers = at_once(lambda pair: world.connections[seen[0].host].call(net.answers, pair[1], 1.0), tried)
+        return tuple(sorted({name for (name, _), answered in zip(tried, answers, strict=True) if answered}))
+    return ()
+
+
+def other_clusters(world: World, survey: Survey, seconds: float) -> dict[str, list[str]]:
+    """The other clusters that run on these hosts, each with its hosts; one that does not tell in time counts."""
+    reached = {host.name for host in survey.hosts if not host.unreachable}
+
+    def runs(host: Host) -> bool:
+        if host.name not in reached or "etcd" not in host.roles:
+            return False
+        way = world.connections[host.name]
+        try:
+            return runs_now(in_time(lambda: gather.survey_member(host, way, world.programs, in_full=False), seconds))
+        except (RequorumError, OSError):
+            return True
+
+    return {
+        name: names
+        for name, other in neighbours(world.inventory).items()
+        if (names := [host.name for host, up in zip(other.hosts, at_once(runs, other.hosts), strict=True) if up])
+    }
+
+
+def of_workers(at: Where, wanted: Power, back_by: datetime.date | None) -> list[str]:
+    """What speaks against it there, if they are to go off or a day is named: a kubelet cannot renew a certificate
+    that has ended."""
+    if not wanted.workers or not (wanted.poweroff or back_by):
+        return []
+    with hosts.connected({host.name: host.address for host in wanted.workers}, at) as ways:
+        silent = hosts.absent(ways)
+        against = [f"the worker {name} cannot be reached: {why}" for name, why in silent.items()]
+        if back_by:
+            names = [name for name in ways.names() if name not in silent]
+            read = at_once(lambda name: of_kubernetes(ways[name]), names)
+            against += procedure.expiring(dict(zip(names, read, strict=True)), _end_of(back_by))
+    return against
+
+
+def _end_of(day: datetime.date) -> float:
+    return datetime.datetime.combine(day, datetime.time.max, datetime.UTC).timestamp()
+
+
+def of_cluster(
+    world: World, survey: Survey, wanted: Power, back_by: datetime.date | None
+) -> tuple[list[str], list[str], bool]:
+    """What speaks against a shutdown, what is only pointed out, and whether Kubernetes can be told."""
+    proof, fault, _ = check.compared(world, survey)
+    against, pointed_out = (
+        [*filter(None, [fault, proof.refuses_writes if proof else ""])],
+        [*procedure.under_way(survey)],
+    )
+    certificates = check.certificates_of(world, survey)
+    if back_by:
+        against += procedure.expiring(certificates, _end_of(back_by))
+    else:
+        pointed_out += procedure.expiring(certificates, procedure.soon(time.time()))
+    kubectl = None
+    try:
+        ways = [world.connections[host.name] for host in survey.hosts if not host.unreachable]
+        kubectl = kubectl_for(check.serving(world, survey)[0], wanted.kubeconfig, ways) if proof else None
+        if kubectl:
+            every, workloads = at_once(lambda listed: listed(kubectl), (nodes.listed, nodes.workloads))
+            pointed_out += objects.under_way(every, workloads)
+            pointed_out += _unnamed(world, [node.name for node in every]) if wanted.poweroff else ()
+        elif proof and (wanted.drain or wanted.kubeconfig):
+            against.append("--drain and --kubeconfig are for Kubernetes, and this etcd holds none under /registry")
+    except RequorumError as err:
+        against.append(f"no node is cordoned: {err.message}" + (f" ({err.hint})" if err.hint else ""))
+        return against, pointed_out, False
+    return against, pointed_out, kubectl is not None
+
+
+def _unnamed(world: World, names: Sequence[str]) -> list[str]:
+    known = {host.name.lower().partition(".")[0] for host in (*world.inventory.hosts, *world.inventory.workers)}
+    others = objects.some([name for name in names if name.partition(".")[0] not in known])
+    return [f"only the inventory's hosts are switched off, and none of them is called {others}"] if others else []
