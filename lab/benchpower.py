@@ -46,7 +46,7 @@ def by_hand(lab: Lab) -> dict[str, Seconds]:
     }
     on = {
         "checks": each(f"date; etcdutl snapshot status {DB}"),
-        "switch on": each("systemctl start --no-block etcd"),
+        "switch on": ["; sleep 0.7; ".join(each("systemctl start --no-block etcd"))],  # at once they stall for 30 s
         "prove return": each(f"systemctl start etcd; {CTL} endpoint health && etcdctl endpoint hashkv"),
         "start services": each("systemctl start kube-apiserver kube-controller-manager kube-scheduler kubelet"),
     }

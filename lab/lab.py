@@ -67,7 +67,8 @@ class Lab:
         """Build what the disks of such a lab's hosts are laid over, where it is not there yet."""
         rootfs.install_programs()
         if not wanted.has_kubelet:
-            return {ROOTFS: rootfs.built(rootfs.ENGINES.get(wanted.engine, ()) + rootfs.UPS.get(wanted.ups, ()))}
+            extra = rootfs.ENGINES.get(wanted.engine, ()) + rootfs.UPS.get(wanted.ups, ())
+            return {ROOTFS: rootfs.built(extra + rootfs.CLOCKS * wanted.clocks)}
         more = roles.PACKAGES if wanted.kubespray else ()
         return {ROOTFS: rootfs.built((*rootfs.KUBELET, *more)), IMAGES: podimages.layer(wanted)}
 

@@ -29,6 +29,7 @@ class Options:
     etcd is a unit on others. ``crictl`` puts that program on the hosts, which else have containerd's ctr alone.
     ``engine``: that runs etcd in a container, as Kubespray's ``etcd_deployment_type: docker`` did.
     ``no_etcdutl``: etcd's image has none, as Kubernetes' images of 3.5. ``ups``: the hosts have nut, or apcupsd.
+    ``clocks``: they have chrony, and libfaketime to set one of them wrong (all share one kernel).
     ``kubespray``: the tag whose own roles install etcd, etcd-events and kubelet, below a control plane that kubeadm makes.
     """
 
@@ -47,6 +48,7 @@ class Options:
     engine: str = ""
     no_etcdutl: bool = False
     ups: str = ""
+    clocks: bool = False
     snapshot_count: int = 100_000
     quota: int = 2_147_483_648
     etcd_dir: str = ""

@@ -33,6 +33,7 @@ KUBELET = ("containerd", "runc", "iptables", "conntrack", "ethtool", "socat", "k
 ENGINES = {"podman": ("podman", "crun", "netavark"), "docker": ("docker.io", "iptables")}
 """What hosts have besides whose etcd runs in a container."""
 UPS = {"nut": ("nut-server", "nut-client"), "apcupsd": ("apcupsd",)}
+CLOCKS = ("chrony", "libfaketime")
 LEFT_OUT = ("/usr/share/doc/*", "/usr/share/man/*", "/usr/share/locale/*", "/usr/share/info/*")
 SLEEPERS = (
     *("apt-daily.timer", "apt-daily-upgrade.timer", "dpkg-db-backup.timer", "e2scrub_all.timer", "fstrim.timer"),

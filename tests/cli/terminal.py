@@ -5,7 +5,7 @@ import pty
 import select
 import subprocess
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 
 from tests.limits import patient
 
@@ -19,7 +19,7 @@ def ask_on(requorum: Requorum, children: "list[subprocess.Popen[bytes]]") -> Ask
     and the screen. Whether things may be stopped is answered with yes."""
 
     def run(answer: bytes, *words: object, seconds: float = 30, times: int = 1) -> tuple[int, str]:
-        child, master = _started(requorum, words)
+        child, master = _started(argv(*words), requorum.env)
         children.append(child)
         screen, deadline, answered = b"", time.monotonic() + seconds, 0
         agreed = False
@@ -58,7 +58,14 @@ def ask_on(requorum: Requorum, children: "list[subprocess.Popen[bytes]]") -> Ask
 
 def dialogue(requorum: Requorum, words: Sequence[object], *script: tuple[str, str]) -> tuple[int, str]:
     """Run a command on a terminal, and answer each question of a script in its turn; its exit code and the screen."""
-    child, master = _started(requorum, words)
+    return answered_in_turn(argv(*words), requorum.env, script)
+
+
+def answered_in_turn(
+    command: Sequence[str], env: Mapping[str, str], script: Sequence[tuple[str, str]]
+) -> tuple[int, str]:
+    """The same for any command line."""
+    child, master = _started(command, env)
     screen, seen, left = "", 0, list(script)
     try:
         while True:
@@ -78,14 +85,14 @@ def dialogue(requorum: Requorum, words: Sequence[object], *script: tuple[str, st
         os.close(master)
 
 
-def _started(requorum: Requorum, words: Sequence[object]) -> "tuple[subprocess.Popen[bytes], int]":
+def _started(command: Sequence[str], env: Mapping[str, str]) -> "tuple[subprocess.Popen[bytes], int]":
     master, slave = pty.openpty()
     child = subprocess.Popen(
-        argv(*words),
+        command,
         stdin=slave,
         stdout=slave,
         stderr=slave,
-        env={**requorum.env, "TERM": "dumb", "COLUMNS": "200"},
+        env={**env, "TERM": "dumb", "COLUMNS": "200"},
         start_new_session=True,
         preexec_fn=_own_terminal,
     )

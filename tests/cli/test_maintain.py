@@ -5,13 +5,16 @@ import os
 import signal
 import subprocess
 import time
+from dataclasses import replace
+from pathlib import Path
 from random import Random
 
 import pytest
 
 from lab import etcds
+from requorum.etcdfiles.wal import waldir
 from requorum.hosts import processes
-from requorum.rehearsal import damage
+from requorum.rehearsal import cluster, damage
 from requorum.rehearsal.gateway import b64
 
 from .clusters import Cluster
@@ -109,3 +112,31 @@ def test_members_that_stood_still(version: str, requorum: Requorum, made: Make) 
             os.kill(pid, number)
         time.sleep(seconds)
     wait_until(lambda: "it stood still" in findings(requorum, live).get("suspended", ""), "it is recognised")
+
+
+def test_an_old_backup(requorum: Requorum, made: Make) -> None:
+    """Of those that the inventory names."""
+    live = written(made(0))
+    live.save_snapshot()
+    live.inventory.write_text(f"{live.inventory.read_text()}snapshots: [{live.saved}]\n")
+    os.utime(live.saved, (0, time.time() - 30 * 86400))
+    assert findings(requorum, live)["backup"].startswith("warning: last backup: 30 days ago")
+
+
+@pytest.mark.rotates(of=2)
+@pytest.mark.parametrize("stranger", ["an impostor", "a zombie"])
+def test_strangers(stranger: str, requorum: Requorum, made: Make, tmp_path: Path) -> None:
+    """Another etcd listens in a member's place; or a member is removed while it hears nothing."""
+    live = written(made(0, 0, 0))
+    last = live.members[2]
+    if stranger == "an impostor":
+        processes.stop_holders([last.data_dir])
+        (other,) = cluster.lay_out(tmp_path / "other", 1, live.etcd_dir, "other")
+        live.replace_in_config(other, other.client_url, last.client_url)
+        live.running += cluster.start([replace(other, client_url=last.client_url)], live.etcd_dir)
+    else:
+        live.running[2].send_signal(signal.SIGSTOP)
+        own = waldir.read_log(str(last.data_dir / "member/wal")).member_id
+        words = [str(live.etcd_dir / "etcdctl"), f"--endpoints={live.first.client_url}", "member", "remove", f"{own:x}"]
+        wait_until(lambda: b"not found" in subprocess.run(words, capture_output=True).stderr, "it is removed")
+    assert findings(requorum, live)["strangers"].startswith(f"warning: {stranger}")

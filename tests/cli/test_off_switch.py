@@ -1,8 +1,10 @@
 """Shutdown and startup of plain processes: what is certified, what is caught, and the way on from every interruption."""
 
 import json
+import os
 import shutil
 import signal
+import subprocess
 from collections.abc import Callable
 from pathlib import Path
 from random import Random
@@ -16,6 +18,7 @@ from requorum.etcdfiles.wal import waldir
 from requorum.hosts import processes
 from requorum.rehearsal import audit, cluster, damage
 from requorum.rehearsal.cluster import Member
+from requorum.rehearsal.gateway import NoAnswer
 from requorum.rehearsal.load import Load
 
 from . import clusters
@@ -193,6 +196,76 @@ def test_after_a_plain_power_cut(requorum: Requorum, three: Cluster) -> None:
     """A start as is, with a recovery's precautions."""
     back = do(requorum, three, "startup")
     assert (back["recovery"]["verdict"], back["certificate"], len(running(three))) == ("start as is", None, 3)
+
+
+@pytest.mark.rotates(of=2)
+@pytest.mark.parametrize("count", [1, 3])
+def test_the_power_fails_as_etcd_opens_its_log(count: int, requorum: Requorum, live: Cluster) -> None:
+    """It has cut the file behind the last record, and not yet reserved the room again."""
+    do(requorum, live, "shutdown")
+    for member in live.members[:count]:
+        *_, last = waldir.records_of(str(member.data_dir / "member/wal"))
+        os.truncate(last.path, last.end)
+    assert do(requorum, live, "startup")["as_certified"]
+
+
+@IN_TURN
+def test_a_recovery_is_taken_back(requorum: Requorum, made: Make) -> None:
+    """The certificate holds again."""
+    live = written(made(0))
+    certificate = do(requorum, live, "shutdown")["certificate"]
+    do(requorum, live, "rollback", do(requorum, live, "recover")["run"])
+    assert json.loads(certificate_of(live.first).read_text()) == certificate
+    assert do(requorum, live, "startup")["as_certified"]
+
+
+@IN_TURN
+def test_a_cluster_with_users(requorum: Requorum, live: Cluster) -> None:
+    """Nobody may compare the members; their disks are certified all the same."""
+    live.call("/v3/auth/user/add", name="root", password="secret")
+    live.call("/v3/auth/role/add", name="root")
+    live.call("/v3/auth/user/grant", user="root", role="root")
+    live.call("/v3/auth/enable")
+    assert "--force" in do(requorum, live, "shutdown", code=4)
+    assert len(do(requorum, live, "shutdown", "--force", code=3)["certificate"]["disks"]) == 3
+    assert "not compared" in do(requorum, live, "startup", code=3)["warnings"][0]
+    assert len(running(live)) == 3
+
+
+@IN_TURN
+def test_a_supervisor_starts_it_again(requorum: Requorum, made: Make) -> None:
+    """Its host is not called safe, unless it is held."""
+    live = written(made(0))
+    live.kill()
+    loop = 'for _ in $(seq 900); do "$0" --config-file "$1" >/dev/null 2>&1; sleep 0.3; done'
+    live.running.append(subprocess.Popen(["sh", "-c", loop, live.etcd_dir / "etcd", live.first.config]))
+    wait_until(lambda: bool(running(live)), "it runs")
+    child = requorum.start("shutdown", "-i", live.inventory, *live.yes, "--force")
+    out, err = child.communicate(timeout=300)
+    assert (child.returncode, "safe to" in out, "of m1 again" in err) == (7, False, True), out + err
+    child = requorum.start("shutdown", "-i", live.inventory, *live.yes, "--force", "--hold")
+    assert "safe to" in child.communicate(timeout=300)[0]
+    assert running(live) == []
+
+
+@IN_TURN
+def test_what_is_under_way(requorum: Requorum, made: Make) -> None:
+    """A member that runs a newer etcd, and a learner that has not started."""
+    live = written(made(0, 0, 0, version="3.5.21"))
+    processes.stop_holders([live.members[2].data_dir])
+    live.running += cluster.start(live.members[2:], etcds.folder_of("3.5.30"))
+    wait_until(lambda: _adds_learner(live), "the members have been connected for long enough")
+    said = " ".join(do(requorum, live, "shutdown", "--dry-run", code=3)["warnings"])
+    assert "a member change is under way" in said
+    assert "the members run etcd 3.5.21, 3.5.30" in said
+
+
+def _adds_learner(live: Cluster) -> bool:
+    try:
+        live.call("/v3/cluster/member/add", peerURLs=["http://127.0.0.1:1"], isLearner=True)
+    except NoAnswer:
+        return False
+    return True
 
 
 def test_etcd_comes_up_while_a_start_is_offered(requorum: Requorum, one: Cluster) -> None:

@@ -168,10 +168,57 @@ def test_the_power_fails_in_every_phase_with_kubernetes(up: Up, command: str) ->
         assert cordoned(world) == ["node/node2"]
 
 
+@pytest.mark.costly
+def test_a_clock_is_a_year_behind(up: Up) -> None:
+    """As after an empty battery; chrony has no source, and never sets the kernel's clock."""
+    world = up(clocks=True)
+    yes, root = world.yes, world.lab.host("node2").root
+    shut_down(world, yes, "--hold")
+    world.lab.ssh("node2", "systemctl stop chrony; systemd-run chronyd -n -x 'driftfile /dev/null'")
+    world.wait(lambda: "Leap" in world.lab.ssh("node2", "chronyc tracking", check=False), "chrony answers")
+    (root / "etc/faketimerc").write_text("-365d\n")
+    (library,) = root.glob("usr/lib/*/faketime/libfaketimeMT.so.1")
+    wrapper = root / "usr/local/bin/python3"
+    variables = f"DONT_FAKE_MONOTONIC=1 NO_FAKE_STAT=1 LD_PRELOAD=/{library.relative_to(root)}"
+    wrapper.write_text(f'#!/bin/sh\n{variables} exec /usr/bin/python3 "$@"\n')
+    wrapper.chmod(0o755)
+    said = world.requorum("startup", *yes, codes=(REFUSED,)).err
+    assert "node2: its clock stands 36" in said
+    assert "chrony is not synchronised" in said
+    assert not any(map(world.programs, world.disks))
+    wrapper.unlink()
+    assert "node2" in do(world, yes, "startup")["notes"][0]
+    whole(world)
+
+
+@pytest.mark.costly
+def test_the_operator_is_asked_about_a_drain(up: Up) -> None:
+    """A rollout that hangs is pointed out; a no leaves etcd serving, the cluster's name lets it go on."""
+    world = up(kubeadm=True, hosts=1)
+    yes, kubectl = world.yes, world.lab.kubectl
+    deploy(world)
+    kubectl("create", "pdb", "all", f"--selector=app={DEPLOYMENT}", "--min-available=9")
+    kubectl("set", "image", f"deployment/{DEPLOYMENT}", "*=localhost/none")
+    other = world.folder / "bin/kubectl"
+    other.parent.mkdir()
+    other.write_text(f'#!/bin/sh\nexec {world.lab.kubectl_words()[0]} "$1" get namespace default -o=json\n')
+    other.chmod(0o755)
+    said = world.requorum("shutdown", *yes, "--kubeconfig", world.lab.kubeconfig, codes=(REFUSED,)).err
+    assert "speaks to another cluster" in said, "its namespace has another uid"
+    for answer, code in (("", MIDWAY), (yes[-1], WARNED)):
+        words = ("shutdown", "--drain", "--drain-timeout=8s")
+        ended, screen = world.dialogue(words, ("to go on:", yes[-1]), ("to go on:", answer))
+        assert (ended, "etcd" in world.programs("node1")) == (code, not answer), screen
+        assert "a rollout is under way" in screen
+        assert "If you go on" in screen
+    back = do(world, yes, "startup", "--ready-timeout=60s", codes=(DONE, WARNED))
+    assert (back["uncordoned"], cordoned(world)) == (["node1"], [])
+
+
 class TestWhatGoesWrong:
     """The rows of one table."""
 
-    pytestmark = pytest.mark.rotates(of=8, together=True)
+    pytestmark = pytest.mark.rotates(of=9, together=True)
 
     def test_a_disk_is_swapped_and_an_address_lost(self, world: World) -> None:
         """Each is caught before anything starts. recover takes the fences over."""
@@ -191,6 +238,23 @@ class TestWhatGoesWrong:
         for left in world.recover(codes=(DONE, WARNED))["left_fenced"]:
             do(world, yes, "member", "replace", left["member"], codes=(DONE, WARNED))
         do(world, yes, "startup")
+        whole(world)
+
+    def test_two_clusters_share_the_hosts(self, up: Up) -> None:
+        """No host is safe before both are down; they come back in reverse."""
+        world = up(events=True)
+        main, events = world.yes, ["--cluster", "events"]
+        events += ["--yes", "--confirm", world.survey(*events)["verdict"]["cluster"]]
+        with world.writing(50, count=2):
+            pass
+        for yes in (main, events):
+            assert "node3 too" in world.requorum("shutdown", "--poweroff", *yes, codes=(REFUSED,)).err
+        assert do(world, main, "shutdown", "--hold", codes=(WARNED,))["safe"] == []
+        assert do(world, events, "shutdown", "--hold")["safe"] == [*world.disks]
+        assert do(world, main, "shutdown", "--poweroff")["off"] == [*world.disks]
+        reboot(world)
+        for yes in (events, main):
+            assert do(world, yes, "startup")["as_certified"]
         whole(world)
 
     def test_ssh_is_gone(self, world: World) -> None:
@@ -223,10 +287,11 @@ class TestWhatGoesWrong:
         slow = "[Service]\\nExecStop=sleep 999\\nTimeoutStopSec=999\\n"
         world.lab.ssh("node2", f"mkdir -p {folder}; printf '{slow}' >{folder}/slow.conf; systemctl daemon-reload")
         world.lab.cut("node3")
-        report = do(world, yes, "shutdown", "--within", "70s", codes=(MIDWAY,))
+        report = do(world, yes, "shutdown", "--within", "70s", "--hold", codes=(MIDWAY,))
         assert ([part["host"] for part in report["left"]], report["safe"]) == (["node2"], ["node1"])
         assert "etcd" not in world.programs("node1") | world.programs("node2")
         reboot(world)
+        assert not world.programs("node1")
         do(world, yes, "startup")
         whole(world)
 
@@ -246,6 +311,10 @@ class TestWhatGoesWrong:
                 world.wait(remove, "it is removed", seconds=60)
         YAML().dump(inventory, world.inventory)
         yes = world.yes
+        folder = "/var/lib/kubelet/pki"
+        world.lab.ssh("node5", f"mkdir -p {folder}; cp /etc/ssl/etcd/ssl/ca.pem {folder}/kubelet-client-current.pem")
+        said = world.requorum("shutdown", *yes, "--back-by=2999-01-01", codes=(REFUSED,)).err
+        assert f"node5: certificate {folder}" in said
         report = do(world, yes, "shutdown", "--poweroff", "--hold")
         assert report["off"] == ["node5", "node4", "node1", "node2", "node3"]
         world.wait(lambda: not any(host.pid for host in world.hosts), "all are off", seconds=60)

@@ -22,6 +22,7 @@ from lab.lab import Lab
 from lab.programs import LabError, path_of_operator
 from requorum.etcdfiles.mvcc import verify
 from requorum.rehearsal.wreck import Fingerprint, fingerprint
+from tests.cli.terminal import answered_in_turn
 from tests.limits import patient
 
 from . import wrecks
@@ -278,6 +279,21 @@ class World:
         """From now on requorum is run by somebody else, who knows the inventory alone."""
         self.machines += 1
 
+    @property
+    def env(self) -> dict[str, str]:
+        """The operator's variables."""
+        return {
+            **os.environ,
+            "REQUORUM_STATE_DIR": str(self.state),
+            "NO_COLOR": "1",
+            "PATH": f"{self.folder / 'bin'}{os.pathsep}{os.environ['PATH'] if self.ansible else path_of_operator()}",
+        }
+
+    def dialogue(self, words: Sequence[str], *script: tuple[str, str]) -> tuple[int, str]:
+        """Run requorum on a terminal, and answer its questions; its exit code and the screen."""
+        argv = [sys.executable, "-m", "requorum", *words, "-i", str(self.inventory)]
+        return answered_in_turn(network.enter(self.lab.name, argv), self.env, script)
+
     def start(self, *words: object, inventory: bool = True, said: str = "") -> Child:
         """Start requorum on the operator's side; nobody can be asked, and ``said`` is all that it can read."""
         self.state.mkdir(exist_ok=True)
@@ -293,12 +309,7 @@ class World:
                 stdout=to,
                 stderr=errors,
                 cwd=self.folder,
-                env={
-                    **os.environ,
-                    "REQUORUM_STATE_DIR": str(self.state),
-                    "NO_COLOR": "1",
-                    "PATH": f"{self.folder / 'bin'}{os.pathsep}{os.environ['PATH'] if self.ansible else path_of_operator()}",
-                },
+                env=self.env,
                 start_new_session=bool(said),  # a password is asked for on the terminal, where there is one
             )
         assert process.stdin is not None

@@ -4,6 +4,7 @@ Arbitrary bytes are tried, and real files of a small killed etcd that were damag
 come a few files made by hand for what chance does not find: checksums that hold over values that cannot be.
 """
 
+import contextlib
 import json
 import os
 import resource
@@ -21,7 +22,7 @@ from requorum.etcdfiles.bolt import bbolt
 from requorum.etcdfiles.bolt.bbolt import BadPage, Bolt
 from requorum.etcdfiles.faults import EtcdFileError
 from requorum.etcdfiles.messages import Entry
-from requorum.etcdfiles.mvcc import dbfile, records, verify
+from requorum.etcdfiles.mvcc import dbfile, records, usage, verify
 from requorum.etcdfiles.protowire import WireError
 from requorum.etcdfiles.raft import snapfile
 from requorum.etcdfiles.replay import requests, simulate
@@ -176,6 +177,8 @@ def shared(path: Path) -> verify.Verified | None:
 def read_db(path: Path, raw: bytes) -> None:
     """All readers of a db, on these bytes."""
     path.write_bytes(raw)
+    with contextlib.suppress(EtcdFileError):
+        usage.usage_of(str(path))
     try:
         datadir.kind_of(str(path))
         facts = dbfile.read_facts(str(path))

@@ -1,0 +1,53 @@
+"""Whatever a power-off certificate or a line of etcd's log holds, it is read or passed over."""
+
+import json
+from dataclasses import replace
+from typing import Any
+
+from hypothesis import given, settings
+from hypothesis import strategies as st
+
+from requorum.procedures import startup
+from requorum.proof import trends
+from requorum.survey.poweroff_values import Disk, PowerOff
+from requorum.verdict import poweroff
+from requorum.verdict.decide import decide
+from tests.unit import evidence
+
+ANY = st.none() | st.booleans() | st.integers() | st.floats() | st.text() | st.lists(st.integers(), max_size=2)
+DURATIONS = st.from_regex(r"([0-9.]{1,4}(9{400})?[hmsµn]{0,2}){1,3}", fullmatch=True)
+
+
+@settings(deadline=None)
+@given(at=ANY | st.datetimes().map(str), late=ANY | DURATIONS, noise=st.text())
+def test_a_line_about_a_late_heartbeat(at: Any, late: Any, noise: str) -> None:
+    """In either of etcd's formats."""
+    lines = [
+        json.dumps({"msg": "heartbeat on time", "ts": at, "exceeded-duration": late}),
+        f"{at} W | etcdserver: heartbeat on time (exceeded the 1s timeout for {late}",
+        f"{noise}heartbeat on time{noise}",
+    ]
+    assert 0 <= trends.longest_pause("\n".join(lines), 0) < float("inf")
+
+
+NUMBERS = st.integers(0, 101) | st.integers()
+DISKS = st.builds(
+    Disk,
+    member=st.sampled_from(["m1", "m2", "m3", ""]),
+    member_id=st.integers(0, 3),
+    term=st.integers(1, 3),
+    index=NUMBERS,
+    clock=st.floats(allow_nan=False, allow_infinity=False),
+)
+
+
+@settings(deadline=None)
+@given(st.builds(PowerOff, cluster_id=st.just(evidence.CLUSTER), disks=st.lists(DISKS, max_size=4).map(tuple)))
+def test_a_certificate_starts_no_disk_that_holds_less(certificate: PowerOff) -> None:
+    """Not after an interruption, either."""
+    survey = evidence.survey(*(replace(evidence.sound(n), power_off=certificate, clock=1.0) for n in evidence.THREE))
+    survey = poweroff.vouched(survey)
+    startup.wrong_clocks(survey)
+    decision = startup.decide(survey, decide(survey), interrupted=True)
+    if any((disk := certificate.disk(one.name)) and (disk.term, disk.index) > (2, 100) for one in survey.members):
+        assert decision.way == "refuse"
