@@ -9,6 +9,7 @@ import contextlib
 import time
 from collections.abc import Callable, Collection, Sequence
 from dataclasses import dataclass
+from functools import partial
 from typing import Any, Literal
 
 from requorum.deployments.config import MemberConfig
@@ -197,11 +198,17 @@ def _status(member: Asked) -> dict[str, Any]:
     return status
 
 
-def hash_at(member: Asked, revision: int, size: int) -> tuple[int, int]:
-    """Hash and compact revision at a revision. etcd reads its whole db for that, which has ``size`` bytes."""
-    answer = ask(member, ["endpoint", "hashkv", f"--rev={revision}"], seconds_for(size))
+def hash_at(member: Asked, revision: int, size: int, *, as_newest: bool = False) -> tuple[int, int]:
+    """Hash and compact revision at a revision. etcd reads its whole db for that, which has ``size`` bytes.
+
+    At the very revision to which it is compacted, an older etcd refuses, and a newer one repeats what it found before that
+    compaction until it is restarted (measured). Both do answer for "the newest": ``as_newest`` tries that first.
+    """
+    answer = ask(member, ["endpoint", "hashkv", f"--rev={0 if as_newest else revision}"], seconds_for(size))
     try:
         body = answer[0]["HashKV"]
+        if as_newest and int(body["header"]["revision"]) != revision:
+            return hash_at(member, revision, size)
         return int(body["hash"]), int(body.get("compact_revision", 0))
     except (KeyError, IndexError, TypeError, ValueError) as err:
         raise RequorumError(f"{member.name}: its hash cannot be read: {answer!r}") from err
@@ -353,14 +360,22 @@ def _come_to_one(members: Sequence[Asked], first: list[dict[str, Any]]) -> tuple
 def _equal_hash(members: Sequence[Asked], revision: int, size: int) -> tuple[str, int]:
     """The hash at one revision and the compact revision, the same on every member; waits only for compactions to
     become the same."""
-    deadline = time.monotonic() + SETTLE_SECONDS
+    deadline, again = time.monotonic() + SETTLE_SECONDS, False
     while True:
-        answers = at_once(lambda member: hash_at(member, revision, size), members)
+        try:
+            answers = at_once(partial(hash_at, revision=revision, size=size, as_newest=again), members)
+        except RequorumError as err:
+            if again or "has been compacted" not in err.message:
+                raise
+            continue
+        finally:
+            again = True
         hashes = {member.name: answer for member, answer in zip(members, answers, strict=True)}
         if len({compacted for _, compacted in hashes.values()}) == 1:
             break
         if time.monotonic() > deadline:
-            raise RequorumError(f"the members do not come to one compact revision: {hashes}")
+            seen = ", ".join(f"{name} {compacted}" for name, (_, compacted) in hashes.items())
+            raise RequorumError(f"the members do not come to one compact revision: {seen}")
         time.sleep(0.2)
     digests = {digest for digest, _ in hashes.values()}
     if len(digests) > 1:
