@@ -1,25 +1,41 @@
 """Is this cluster well, and could it be recovered right now? Changes nothing."""
 
 import contextlib
+import itertools
+import re
 import time
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, replace
+from pathlib import Path
 
 from requorum.errors import RequorumError
+from requorum.hosts import files
+from requorum.hosts.connection import Connection, Here
 from requorum.hosts.everywhere import at_once
 from requorum.operations import ready
 from requorum.operations import survey as surveys
 from requorum.operations.hosts import World
-from requorum.procedures import shutdown
+from requorum.procedures import make, shutdown
 from requorum.procedures.replace import serves
 from requorum.proof import check as checks
 from requorum.proof import trends
 from requorum.proof.check import Check
 from requorum.proof.prove import Asked, Proof, WantsUser, compare
 from requorum.reports.survey import SurveyAndVerdict
+from requorum.run import lock
 from requorum.survey import history
-from requorum.survey.evidence import Binaries, Certificate, MemberConfig, Survey
+from requorum.survey.evidence import (
+    Binaries,
+    Certificate,
+    LiveEvidence,
+    MemberConfig,
+    MemberEvidence,
+    Survey,
+    is_power_run,
+)
 from requorum.verdict.values import Finding, Level
+
+UPS_SETTINGS = Path("/etc/default/requorum")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -42,7 +58,7 @@ def check(world: World, *, powered_off: Sequence[str] = (), seen_revision: int =
         fault,
         level,
         world.inventory.accepted,
-        [*_over_time(world, judged.survey, proof)],
+        [*_unfinished(world, judged.survey), *_ups(world, judged), *_over_time(world, judged.survey, proof)],
     )
     if last := ready.last(world.inventory):
         report = replace(report, ready_at=last.at, ready_state=last.state)
@@ -54,8 +70,9 @@ def compared(world: World, survey: Survey) -> tuple[Proof | None, str, Level]:
     asked = serving(world, survey)
     if not asked:
         return None, "", "info"
+    learners = [one.live.member_id for one in survey.members if isinstance(one.live, LiveEvidence) and one.live.learner]
     try:
-        return compare(asked), "", "info"
+        return compare(asked, later=learners), "", "info"
     except WantsUser as err:
         return None, err.message, "warning"
     except RequorumError as err:
@@ -80,6 +97,39 @@ def certificates_of(world: World, survey: Survey, *, etcd: bool = True) -> dict[
         for name, own in zip(names, at_once(lambda name: of_kubernetes(world.connections[name]), names), strict=True):
             found.setdefault(name, []).extend(own)
     return found
+
+
+def _unfinished(world: World, survey: Survey) -> Iterator[Finding]:
+    """Half a shutdown leaves etcd well, with controllers stopped or clients shut out."""
+
+    def holder(member: MemberEvidence) -> str:
+        with contextlib.suppress(RequorumError):
+            planned = make.planned_member(member, "keep", "", survey, "", "")
+            return str(lock.read(world.connections[member.host], planned).get("run", ""))
+        return ""
+
+    for run in sorted(set(filter(is_power_run, at_once(holder, filter(shutdown.understood, survey.members))))):
+        text = f"run {run} has not ended; unless it is still at work, requorum startup switches everything back on"
+        yield Finding(level="warning", subject="cluster", text=text, name="unfinished")
+
+
+def _ups(world: World, judged: SurveyAndVerdict) -> Iterator[Finding]:
+    """A rebuild changes the name with which the hook of a UPS confirms its shutdown."""
+    cluster = judged.verdict.cluster
+    ways = [world.connections[host.name] for host in judged.survey.hosts if not host.unreachable]
+    ways = [Here("this machine"), *(way for way in ways if not way.local)]
+
+    def stale(host: Connection) -> bool:
+        with contextlib.suppress(RequorumError, OSError):
+            text = host.call(files.read_file, UPS_SETTINGS).decode(errors="replace")
+            return cluster not in text and bool(
+                re.search(rf"(?m)^CLUSTER=\W?{re.escape(cluster[:-8])}[0-9a-f]{{8}}", text)
+            )
+        return False
+
+    for host in itertools.compress(ways, at_once(stale, ways)):
+        text = f"its UPS would not shut the cluster down: set CLUSTER={cluster} in {UPS_SETTINGS}"
+        yield Finding(level="warning", subject=host.name, text=text, name="ups")
 
 
 def _over_time(world: World, survey: Survey, proof: Proof | None) -> Iterator[Finding]:

@@ -84,7 +84,10 @@ def maintain(
             usage=_usage(asked),
             alarms=proof.alarms,
             alarms_left=proof.alarms,
-            warnings=(PROBE.format(", ".join(member.host for member in looping)),) if looping else (),
+            warnings=(
+                *[PROBE.format(", ".join(member.host for member in looping))] * bool(looping),
+                *_learners(survey),
+            ),
         )
         show(found)
         if dry_run:
@@ -107,6 +110,15 @@ def _alarmed(survey: Survey, kind: str) -> bool:
     answers = [member.live.errors for member in survey.members if isinstance(member.live, LiveEvidence)]
     said = answers or [member.db.alarms for member in survey.members if isinstance(member.db, DbEvidence)]
     return any(kind in text for texts in said for text in texts)
+
+
+def _learners(survey: Survey) -> Iterator[str]:
+    for member in survey.members:
+        if isinstance(member.live, LiveEvidence) and member.live.learner:
+            yield (
+                f"{member.name} is a learner: etcd defragments none, and a full one raises NOSPACE again. Type etcdctl member "
+                f"promote {member.live.member_id:x} (or remove), then requorum maintain again"
+            )
 
 
 def _gate_corrupt(world: World, survey: Survey) -> None:

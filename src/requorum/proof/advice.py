@@ -6,7 +6,7 @@ acknowledged, or where those that serve are not what they seem.
 
 from requorum.procedures import ahead
 from requorum.survey.evidence import LiveEvidence, LogEvidence, MemberEvidence, Survey
-from requorum.verdict import values
+from requorum.verdict import poweroff, values
 from requorum.verdict.findings import not_seen
 from requorum.verdict.startasis import why_not
 from requorum.verdict.values import Finding, Verdict
@@ -22,6 +22,9 @@ def about_quorum(survey: Survey, verdict: Verdict, fault: str) -> tuple[Finding,
     out: list[Finding] = []
     if verdict.kind == values.REPLACE_MEMBERS:
         out.append(Finding(level="danger", subject="cluster", text=_summary(survey, verdict, serving, missing, fault)))
+    elif verdict.kind == values.START_AS_IS and not serving and (last := poweroff.in_force(survey.members)):
+        text = f"no member serves, and no startup has followed the shutdown of {poweroff.when(last)}: requorum startup"
+        out.append(Finding(level="danger", subject="cluster", text=text))
     elif verdict.kind != values.HEALTHY:
         lives = f" ({who_leads([member.name for member in serving])})" if serving else ""
         lost = "" if serving and verdict.rule != "F" else "quorum is lost: "

@@ -129,8 +129,8 @@ def _member(member: MemberEvidence, survey: Survey) -> list[Finding]:
     config, place = member.config, member.place
     if isinstance(config, MemberConfig):
         db = getattr(member.db, "file_size", 0)
-        if db > QUOTA_WARNING * config.quota:
-            say("quota", f"its db is {db >> 20} MiB of a quota of {config.quota >> 20} MiB: requorum maintain")
+        if 0 < QUOTA_WARNING * config.quota < (counted := getattr(member.db, "total_size", 0)):
+            say("quota", f"its db is {counted >> 20} MiB of a quota of {config.quota >> 20} MiB: requorum maintain")
         if isinstance(place, Place) and place.free < COPIES * db:
             say("room", f"{place.free >> 20} MiB free beside the data: a recovery needs {COPIES * db >> 20} MiB")
     if isinstance(place, Unknown) and member.reachable:

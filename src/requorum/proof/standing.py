@@ -48,6 +48,8 @@ def _margin(listed: Sequence[Peer], serving: set[int]) -> Finding:
     way = (
         "requorum survey says how to bring the others back"
         if voters - serving
+        else "promote the learner"
+        if len(listed) > len(voters)
         else "requorum member replace NAME adds a third"
     )
     return _of_cluster("warning", "quorum-margin", f"{text}; {way}")
@@ -93,7 +95,7 @@ def _backup(survey: Survey, ids: set[int]) -> Finding:
     ours = [(db, found) for db, found in dbs if ids & {peer.id for peer in db.peers}]
     if not ours:
         return _of_cluster(
-            "info", "backup", "no backup is known: etcdctl snapshot save FILE, and name it in the inventory"
+            "info", "backup", "the inventory names no backup of this cluster: etcdctl snapshot save FILE takes one"
         )
     db, found = max(ours, key=lambda pair: pair[0].modified)
     text = f"last backup: {ago(db.modified, survey.at) or db.modified}, at revision {db.revision} ({db.path})"
