@@ -60,8 +60,9 @@ def fill(full: Cluster, keys: int) -> int:
     for number in range(MOST):
         try:
             put(full.first, f"/k{number % keys}", f"{number}{VALUE}")
-        except NoAnswer:
-            return number
+        except NoAnswer as err:
+            if "space exceeded" in str(err):
+                return number
     raise AssertionError("its quota is not used up")
 
 

@@ -20,9 +20,14 @@ from requorum.rehearsal.gateway import b64
 from .clusters import Cluster
 from .process import Requorum, argv, wait_until
 from .test_alarms import MOST, QUOTA, Make, fill, made, put, raise_alarm, type_what_it_says
-from .test_off_switch import do, named, written
+from .test_off_switch import change_members, do, id_of, named, replace_by_hand, written
 
 __all__ = ["made"]
+
+
+def term(live: Cluster) -> int:
+    """That of the first member's last entry."""
+    return waldir.read_log(str(live.data / "member/wal"), live=True).last[0]
 
 
 @pytest.mark.rotates(of=4)
@@ -35,15 +40,42 @@ def test_history_fills_the_quota(version: str, requorum: Requorum, made: Make) -
     full.call("/v3/kv/deleterange", key=b64("/registry/pods/default/gone"))
     fill(full, keys=10)
     assert do(requorum, full, "maintain", "--dry-run", code=3)["done"] == []
-    revision = full.revision()
+    revision, before = full.revision(), term(full)
     report = do(requorum, full, "maintain")
     keys = {usage["kind"]: usage["keys"] for usage in report["usage"]}
     assert keys == {"(other keys)": 10, "pods": 1, "nodes": 1, "certificates.cert-manager.io": 1}
     assert (report["alarms"], report["alarms_left"], full.revision()) == (["NOSPACE"], [], revision)
     assert len(report["done"]) == 4
     assert all(one["after"] < one["before"] / 2 for one in report["done"][1:])
-    assert report["done"][-1]["action"] == next(f"defragment {db['member']}" for db in report["dbs"] if db["leader"])
+    if term(full) == before:  # on a loaded machine another may have been elected meanwhile
+        assert report["done"][-1]["action"] == next(
+            f"defragment {db['member']}" for db in report["dbs"] if db["leader"]
+        )
     put(full.first, "/after")
+
+
+@pytest.mark.rotates(of=8)
+@pytest.mark.parametrize("version", etcds.VERSIONS)
+def test_compacted_by_hand_to_the_newest(version: str, requorum: Requorum, made: Make) -> None:
+    """As etcd's own recipe begins; and one member was restarted since. No write can move the revision on."""
+    full = named(made(QUOTA, QUOTA, QUOTA, version=version))
+    fill(full, keys=10)
+    full.call("/v3/kv/compaction", revision=full.revision(), physical=True)
+    processes.stop_holders([full.members[2].data_dir])
+    full.running += cluster.start(full.members[2:], full.etcd_dir)
+    assert do(requorum, full, "maintain")["alarms_left"] == []
+    do(requorum, full, "shutdown")
+    do(requorum, full, "startup")
+
+
+@pytest.mark.rotates(of=3)
+def test_a_learner_comes_first(requorum: Requorum, made: Make) -> None:
+    """It is asked nothing about the cluster, and who cannot make room on it says so."""
+    live = written(made(0, 0))
+    replace_by_hand(live, live.first, "--learner")
+    assert "m1 is a learner" in do(requorum, live, "maintain", code=3)["warnings"][0]
+    do(requorum, live, "shutdown", code=3)
+    do(requorum, live, "startup")
 
 
 def test_live_data_fills_the_quota(requorum: Requorum, made: Make) -> None:
@@ -136,7 +168,5 @@ def test_strangers(stranger: str, requorum: Requorum, made: Make, tmp_path: Path
         live.running += cluster.start([replace(other, client_url=last.client_url)], live.etcd_dir)
     else:
         live.running[2].send_signal(signal.SIGSTOP)
-        own = waldir.read_log(str(last.data_dir / "member/wal")).member_id
-        words = [str(live.etcd_dir / "etcdctl"), f"--endpoints={live.first.client_url}", "member", "remove", f"{own:x}"]
-        wait_until(lambda: b"not found" in subprocess.run(words, capture_output=True).stderr, "it is removed")
+        change_members(live, live.first, "not found", "remove", id_of(last))
     assert findings(requorum, live)["strangers"].startswith(f"warning: {stranger}")

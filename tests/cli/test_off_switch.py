@@ -6,6 +6,7 @@ import shutil
 import signal
 import subprocess
 from collections.abc import Callable
+from functools import partial
 from pathlib import Path
 from random import Random
 from typing import Any
@@ -28,7 +29,7 @@ from .terminal import Ask
 from .test_alarms import Make, made, put
 
 __all__ = ["made"]
-IN_TURN = pytest.mark.rotates(of=3, together=True)
+IN_TURN = pytest.mark.rotates(of=5, together=True)
 
 
 def named(live: Cluster) -> Cluster:
@@ -40,8 +41,16 @@ def named(live: Cluster) -> Cluster:
 def written(live: Cluster, writes: int = 10) -> Cluster:
     """Some keys more."""
     for number in range(writes):
-        put(live.first, f"/k{number}")
+        wait_until(partial(_taken, live, f"/k{number}"), "a write is taken")
     return named(live)
+
+
+def _taken(live: Cluster, key: str) -> bool:
+    try:
+        put(live.first, key)
+    except NoAnswer:  # an election
+        return False
+    return True
 
 
 @pytest.fixture
@@ -68,6 +77,33 @@ def refused(requorum: Requorum, live: Cluster, *words: object) -> str:
 def running(live: Cluster) -> list[str]:
     """The members on whose files a process is."""
     return [member.name for member in live.members if processes.holders_of([member.data_dir])]
+
+
+def change_members(live: Cluster, through: Member, done: str, *words: str) -> None:
+    """etcd refuses that for some seconds after members have met: it is typed until it works, or its error says ``done``."""
+    argv = [str(live.etcd_dir / "etcdctl"), f"--endpoints={through.client_url}", "member", *words]
+
+    def typed() -> bool:
+        ended = subprocess.run(argv, capture_output=True, text=True, timeout=60)
+        return not ended.returncode or done in ended.stderr
+
+    wait_until(typed, " ".join(words))
+
+
+def id_of(member: Member) -> str:
+    """As etcdctl takes it."""
+    return f"{waldir.read_log(str(member.data_dir / 'member/wal')).member_id:x}"
+
+
+def replace_by_hand(live: Cluster, member: Member, *flags: str) -> None:
+    """As etcd's manual has it."""
+    other = next(one for one in live.members if one != member)
+    change_members(live, other, "not found", "remove", id_of(member))
+    processes.stop_holders([member.data_dir])
+    shutil.rmtree(member.data_dir)
+    change_members(live, other, "already exists", "add", member.name, f"--peer-urls={member.peer_url}", *flags)
+    live.replace_in_config(member, "state: new", "state: existing")
+    live.running += cluster.start([member], live.etcd_dir)
 
 
 def certificate_of(member: Member) -> Path:
@@ -102,10 +138,15 @@ def test_a_writer_that_cannot_be_shut_out(requorum: Requorum, live: Cluster) -> 
     load = Load([*urls.values()], writers=2, seed=1)
     load.start()
     try:
-        report = do(requorum, live, "shutdown", code=3)
+        for _ in range(3):  # a loaded machine may hold the writers up just while it is listened for them
+            child = requorum.start("shutdown", "-i", live.inventory, *live.yes, "-o", "json")
+            report = json.loads(child.communicate(timeout=300)[0])
+            if said := "a client wrote until etcd stopped" in " ".join(report["warnings"]):
+                break
+            do(requorum, live, "startup")
     finally:
         load.stop()
-    assert "a client wrote until etcd stopped" in report["warnings"][0]
+    assert (said, child.returncode) == (True, 3)
     ends = {disk["index"] for disk in report["certificate"]["disks"]}
     assert bool(report["certificate"]["doubts"]) == (len(ends) > 1)
     do(requorum, live, "startup")
@@ -254,18 +295,44 @@ def test_what_is_under_way(requorum: Requorum, made: Make) -> None:
     live = written(made(0, 0, 0, version="3.5.21"))
     processes.stop_holders([live.members[2].data_dir])
     live.running += cluster.start(live.members[2:], etcds.folder_of("3.5.30"))
-    wait_until(lambda: _adds_learner(live), "the members have been connected for long enough")
+    change_members(live, live.first, "already exists", "add", "m4", "--learner", "--peer-urls=http://127.0.0.1:1")
     said = " ".join(do(requorum, live, "shutdown", "--dry-run", code=3)["warnings"])
     assert "a member change is under way" in said
     assert "the members run etcd 3.5.21, 3.5.30" in said
 
 
-def _adds_learner(live: Cluster) -> bool:
-    try:
-        live.call("/v3/cluster/member/add", peerURLs=["http://127.0.0.1:1"], isLearner=True)
-    except NoAnswer:
-        return False
-    return True
+@IN_TURN
+def test_nobody_typed_startup(requorum: Requorum, live: Cluster) -> None:
+    """The cluster booted, and a member was replaced: the old certificate binds it no more, and the old run lifts no new hold."""
+    old = do(requorum, live, "shutdown")["run"]
+    live.start()
+    replace_by_hand(live, live.members[2])
+    do(requorum, live, "shutdown", "--hold")
+    assert "has shut the cluster down since" in do(requorum, live, "rollback", old, code=4)
+    assert do(requorum, live, "startup")["as_certified"]
+
+
+@IN_TURN
+def test_a_member_was_damaged_before(requorum: Requorum, live: Cluster) -> None:
+    """The certificate knows, so it keeps nobody else off."""
+    processes.stop_holders([live.members[2].data_dir])
+    clusters.spoil_log(live.members[2])
+    do(requorum, live, "shutdown", "--force", code=3)
+    child = requorum.start("startup", "-i", live.inventory, *live.yes)
+    _, err = child.communicate(timeout=300)
+    assert (child.returncode in (0, 3), running(live)[:2]) == (True, ["m1", "m2"]), err
+
+
+@IN_TURN
+def test_the_login_ends_under_a_time_limit(requorum: Requorum, made: Make) -> None:
+    """It goes on; a check tells of a shutdown that is half done, and of one that is whole."""
+    live = written(made(0))
+    child = requorum.stopped_at("begin", "settle", 1, "shutdown", "-i", live.inventory, *live.yes, "--within=10m")
+    assert "has not ended" in requorum.start("check", "-i", live.inventory).communicate(timeout=300)[0]
+    for number in (signal.SIGHUP, signal.SIGTERM, signal.SIGCONT):
+        child.send_signal(number)
+    requorum.end(child, code=0)
+    assert "requorum startup" in requorum.start("check", "-i", live.inventory).communicate(timeout=300)[0]
 
 
 def test_etcd_comes_up_while_a_start_is_offered(requorum: Requorum, one: Cluster) -> None:

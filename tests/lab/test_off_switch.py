@@ -249,6 +249,8 @@ class TestWhatGoesWrong:
             pass
         for yes in (main, events):
             assert "node3 too" in world.requorum("shutdown", "--poweroff", *yes, codes=(REFUSED,)).err
+        (world.lab.host("node1").root / "etc/default/requorum").write_text(f"CLUSTER={main[-1][:-8]}{0:08}\n")
+        assert f"set CLUSTER={main[-1]}" in world.requorum("check", codes=(WARNED,)).out
         assert do(world, main, "shutdown", "--hold", codes=(WARNED,))["safe"] == []
         assert do(world, events, "shutdown", "--hold")["safe"] == [*world.disks]
         assert do(world, main, "shutdown", "--poweroff")["off"] == [*world.disks]

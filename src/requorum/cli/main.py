@@ -19,12 +19,14 @@ _NO_BUG = (errno.EACCES, errno.EPERM, errno.EROFS, errno.ENOSPC, errno.EDQUOT)
 
 
 class _Pipe(io.FileIO):
-    """A reader that leaves (``| head``) neither stops a run halfway nor changes its exit code."""
+    """A reader that leaves (``| head``, a terminal that hangs up) neither stops a run halfway nor changes its exit code."""
 
     def write(self, data: Any, /) -> int:
         try:
             return super().write(data)
-        except BrokenPipeError:
+        except OSError as err:
+            if err.errno not in (errno.EPIPE, errno.EIO):
+                raise
             return len(data)
 
 
@@ -33,7 +35,7 @@ def _robust(stream: TextIO) -> TextIO:
     if not isinstance(stream, io.TextIOWrapper):
         return stream
     stream.reconfigure(errors="backslashreplace")
-    if stream.seekable() or stream.isatty():
+    if stream.seekable():
         return stream
     pipe = io.BufferedWriter(_Pipe(stream.fileno(), "w", closefd=False))
     return io.TextIOWrapper(pipe, stream.encoding, stream.errors, line_buffering=True)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import datetime
 import math
 import os
+import signal
 import sys
 import threading
 from typing import TYPE_CHECKING
@@ -87,6 +88,9 @@ def shutdown(
     if not dry_run:
         operator = consent.operator(yes, confirm, output)
         code = errors.DONE
+        if within is not None:  # the operator's own login may be the first thing that the outage takes
+            signal.signal(signal.SIGHUP, signal.SIG_IGN)
+            signal.signal(signal.SIGTERM, lambda *_: None)  # not ignored: its programs would inherit that
         try:
             done = operation.shut_down(
                 where, operator, wanted, back_by=day, powered_off=powered_off, within=limit, take_over=take_over

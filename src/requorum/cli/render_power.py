@@ -48,7 +48,11 @@ def _shutdown(done: Shutdown, where: Sequence[str]) -> None:
     certificate = done.certificate
     state = "is shut down in part" if done.left else "was shut down already" if done.already else "is shut down"
     _headline(f"{done.cluster} {state}", done.warnings)
-    _facts(_certified(certificate) if certificate else {"disks": "not read: there is no power-off certificate"})
+    _facts(
+        _certified(certificate, done.already)
+        if certificate
+        else {"disks": "not read: there is no power-off certificate"}
+    )
     boot = "fenced: no boot starts it" if certificate and certificate.held else "what is enabled starts by itself"
     _facts(
         {
@@ -66,14 +70,14 @@ def _shutdown(done: Shutdown, where: Sequence[str]) -> None:
     screen.say(f"to bring it back: {following.typed('startup', *where)}")
 
 
-def _certified(certificate: PowerOff) -> dict[str, str]:
+def _certified(certificate: PowerOff, earlier: bool) -> dict[str, str]:
     end = f"entry {certificate.index} (term {certificate.term})"
     at = "" if certificate.hash_revision == certificate.revision else f" at revision {certificate.hash_revision}"
     paths: dict[str, list[str]] = {}
     for host, _, path in (copy.partition(":") for copy in certificate.snapshots):
         paths.setdefault(path, []).append(host)
     return {
-        "disks": f"the highest log ends at {end}"
+        "disks then" if earlier else "disks": f"the highest log ends at {end}"
         if certificate.doubts
         else f"every log ends at {end}, every db is sound",
         "data": f"revision {certificate.revision}" + (f", hash {certificate.hash}{at}" if certificate.hash else ""),
@@ -159,7 +163,9 @@ def _headline(text: str, warnings: Sequence[str]) -> None:
 
 def _facts(facts: Mapping[str, str]) -> None:
     for name, text in facts.items():
-        if text:
+        if text.startswith("/"):  # a path is there to be copied
+            screen.say(f"  {name + ':':12}{text}")
+        elif text:
             screen.console().item(f"  {name + ':':12}", text)
 
 

@@ -82,7 +82,11 @@ def of_cluster(
     """What speaks against a shutdown, what is only pointed out, and whether Kubernetes can be told."""
     proof, fault, _ = check.compared(world, survey)
     against, pointed_out = (
-        [*filter(None, [fault, proof.refuses_writes if proof else ""])],
+        [
+            *filter(
+                None, [fault, f"alarm {', '.join(proof.alarms)}: requorum maintain" if proof and proof.alarms else ""]
+            )
+        ],
         [*procedure.under_way(survey)],
     )
     certificates = check.certificates_of(world, survey)

@@ -97,12 +97,24 @@ def switch_on_after(
         )
         wanted = plan.power if plan.kind == "startup" else Power(kubeconfig=plan.power.kubeconfig)
         off = (*journal.absent, *plan.powered_off)
+        if plan.kind == "shutdown":
+            _gate_later(plan, surveys.survey_hosts(world, (), off, in_full=False))
         report = _start(world, operator, wanted, off, at.tell, take_over=take_over)
         if plan.kind == "startup":
             journal.write(journals.FINISHED, successor=report.run)
         elif not journal.absent:
             journal.write(journals.ROLLED_BACK)
         return report
+
+
+def _gate_later(plan: Plan, survey: Survey) -> None:
+    last = poweroff.in_force(survey.members)
+    if last and last.run != plan.run and last.serial >= plan.power.serial:
+        raise Refused(
+            f"{last.by} has shut the cluster down since, in run {last.run}",
+            changed=UNCHANGED,
+            hint="if that is to end too: requorum startup",
+        )
 
 
 def _inventory_of(plan: Plan) -> Inventory:
@@ -152,6 +164,7 @@ def _start(
         )
     _gate_obstacles(world, survey, decision.start)
     run, tools = plans.new_run() + STARTUP, world.programs.folder if world.programs else ""
+    wanted = replace(wanted, cordoned=poweroff.cordoned(survey))
     plan = procedure.startup_plan(judged.survey, judged.verdict, decision, wanted, run=run, tools=tools, ran=before.ran)
     warnings = [*plan.warnings, *clocks, *shutdown.expiring(check.certificates_of(world, survey), time.time())]
     warnings += [

@@ -8,7 +8,7 @@ from requorum.errors import Refused
 from requorum.procedures import make
 from requorum.procedures.replace import serves
 from requorum.procedures.values import Plan, PlanHost, PlanMember, Power
-from requorum.survey.evidence import Certificate, LiveEvidence, MemberEvidence, Place, Survey, Unknown
+from requorum.survey.evidence import Certificate, LiveEvidence, LogEvidence, MemberEvidence, Place, Survey, Unknown
 from requorum.survey.poweroff_values import PowerOff
 from requorum.verdict import poweroff, values
 from requorum.verdict.findings import EXPIRES_SOON_DAYS
@@ -43,7 +43,7 @@ def objections(survey: Survey, verdict: Verdict, powered_off: Collection[str]) -
         if member.reachable and not understood(member):
             yield f"how {member.name} runs is not understood: its etcd is not stopped"
         if not has_room(member):
-            yield f"{member.host} has no room for a snapshot beside {member.data_dir}"
+            yield f"{member.host} has no room for a snapshot beside {member.data_dir}, with {SPARE_BYTES >> 20} MiB to spare"
     yield from (f"{finding.subject}: {finding.text}" for finding in verdict.findings if finding.level == "danger")
 
 
@@ -109,7 +109,9 @@ def base_plan(
     """What a shutdown and a startup have in common. ``ran``: the units that an earlier shutdown stopped, as ``HOST: UNIT``."""
     plan = make.new_plan(survey, verdict, run, tools, (), ())
     # The first is the one that is asked.
-    about = sorted((member for member in survey.members if member.name in roles), key=lambda one: not serves(one))
+    about = sorted(
+        (member for member in survey.members if member.name in roles), key=lambda one: (not serves(one), _learns(one))
+    )
     hosts = tuple(
         replace(
             host,
@@ -121,6 +123,11 @@ def base_plan(
     )
     members = tuple(make.planned_member(member, roles[member.name], "", survey, tools, run) for member in about)
     return replace(plan, members=members, hosts=hosts, snapshots=(), warnings=(), full=False)
+
+
+def _learns(member: MemberEvidence) -> bool:
+    log = member.log
+    return isinstance(log, LogEvidence) and any(log.member_id in last.learners for last in log.voter_sets[-1:])
 
 
 def stopped_by(plan: Plan) -> tuple[str, ...]:
@@ -162,13 +169,25 @@ def shutdown_plan(
             power,
             snapshot=snapshot,
             not_stopped=(*power.not_stopped, *sorted(odd)),
-            certificate=poweroff.in_force(survey.members),
+            certificate=_still_binding(survey),
             serial=last.serial + 1 if last else 1,
         ),
         warnings=tuple(against),
         powered_off=verdict.unsurveyed,
     )
     return make.with_phases(plan, SHUTDOWN)
+
+
+def _still_binding(survey: Survey) -> PowerOff | None:
+    """The certificate that no startup has closed, without the disks of members that were replaced since, and serve."""
+    if (last := poweroff.in_force(survey.members)) is None:
+        return None
+    ids = {
+        one.name: one.live.member_id
+        for one in survey.members
+        if isinstance(one.live, LiveEvidence) and one.live.leader and not poweroff.contradiction(one, last)
+    }
+    return replace(last, disks=tuple(disk for disk in last.disks if ids.get(disk.member) in (None, disk.member_id)))
 
 
 def doubts(survey: Survey, verdict: Verdict) -> Iterator[str]:
@@ -199,7 +218,7 @@ def in_place_of(before: PowerOff | None, made: PowerOff, survey: Survey) -> Powe
         hash_revision=hashed.hash_revision,
         compacted=hashed.compacted,
         cordoned=made.cordoned or before.cordoned,
-        snapshots=made.snapshots or before.snapshots,
+        snapshots=made.snapshots or (before.snapshots if made.revision <= before.revision else ()),
         doubts=(
             *made.doubts,
             *(f"{name} is not as the shutdown before left it: {why}" for name, why in changed.items()),

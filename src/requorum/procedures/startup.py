@@ -66,9 +66,7 @@ def decide(survey: Survey, verdict: Verdict, *, interrupted: bool) -> Decision:
             )
             return Decision(way="start", why=why, start=everybody)
     if plain and whole and interrupted:
-        return Decision(
-            way="start", why="the last run was interrupted; the disks can start as they are", start=everybody
-        )
+        return Decision(way="start", why="the disks can start as they are", start=everybody)
     lacking = (
         "the power-off certificate does not cover the disks as they are"
         if certificate
@@ -76,6 +74,10 @@ def decide(survey: Survey, verdict: Verdict, *, interrupted: bool) -> Decision:
     )
     if as_is:
         return Decision(way="recover", why=f"{lacking}; the members can start as they are")
+    if len(verdict.unsurveyed) >= len(survey.members):
+        return Decision(
+            way="refuse", why=f"too few members without {', '.join(verdict.unsurveyed)}: switch more hosts on first"
+        )
     return Decision(way="refuse", why=f"{lacking}, and the verdict is '{verdict.kind}': {verdict.summary}")
 
 

@@ -81,7 +81,8 @@ class Power:
     node is drained), ``kubeconfig`` a file on the operator's machine. ``ready_seconds`` is how long nodes are
     waited for, and then workloads. ``serial`` is that of the certificate that a shutdown writes, ``certificate``
     what a startup is held against. ``not_stopped`` are hosts or members of which something runs, or may, that a
-    shutdown cannot stop; on the hosts in ``shared`` the etcd of another cluster runs on."""
+    shutdown cannot stop; on the hosts in ``shared`` the etcd of another cluster runs on. ``cordoned`` are the nodes
+    that a startup owes their uncordoning, also where it passes over the certificate."""
 
     drain: float = 0.0
     hold: bool = False
@@ -95,6 +96,7 @@ class Power:
     workers: tuple[PlanHost, ...] = ()
     not_stopped: tuple[str, ...] = ()
     shared: tuple[str, ...] = ()
+    cordoned: tuple[str, ...] = ()
     serial: int = 0
     certificate: PowerOff | None = None
 

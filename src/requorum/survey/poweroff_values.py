@@ -10,7 +10,7 @@ from typing import Literal
 class Disk:
     """One member's files after its etcd had stopped. Its log ends at ``term`` and ``index``, and knows ``commit`` to be
     committed; ``db_hash`` is that of ``etcdutl snapshot status``, empty where the db was not read in full.
-    ``clock`` is its host's, in seconds since 1970."""
+    ``clock`` is its host's, in seconds since 1970. ``damaged``: it was so then."""
 
     member: str
     member_id: int
@@ -22,6 +22,7 @@ class Disk:
     revision: int
     db_hash: str
     clock: float
+    damaged: bool = False
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

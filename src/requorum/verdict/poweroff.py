@@ -84,13 +84,14 @@ def disk_of(member: MemberEvidence) -> Disk | None:
         revision=db.revision,
         db_hash=db.checked.hash if isinstance(db.checked, Checked) else "",
         clock=member.clock,
+        damaged=bool(_damage(log, db)),
     )
 
 
 def unchanged(member: MemberEvidence, certificate: PowerOff) -> bool:
     """Whether a disk was read in full, and holds what it held."""
     then, now = certificate.disk(member.name), disk_of(member)
-    if then is None or now is None or not now.db_hash or contradiction(member, certificate):
+    if then is None or now is None or now.damaged or not now.db_hash or contradiction(member, certificate):
         return False
     return (now.term, now.index, now.db_hash) == (then.term, then.index, then.db_hash)
 
@@ -112,6 +113,10 @@ def contradiction(member: MemberEvidence, certificate: PowerOff) -> str:
         return f"its log ends at entry {log.last_index}, and ended at {then.index}"
     if db.revision < then.revision:
         return f"its db is at revision {db.revision}, and was at {then.revision}"
+    return "" if then.damaged else _damage(log, db)
+
+
+def _damage(log: LogEvidence, db: DbEvidence) -> str:
     if not db.sound:
         return "its db is damaged"
     # At each start etcd cuts its log behind the last record, and then reserves the room again (fileutil.ZeroToEnd).
@@ -122,10 +127,15 @@ def contradiction(member: MemberEvidence, certificate: PowerOff) -> str:
     return ""
 
 
-def left_cordoned(survey: Survey) -> str:
-    """What to type where a shutdown has cordoned nodes, and no startup has followed; else empty."""
+def cordoned(survey: Survey) -> tuple[str, ...]:
+    """The nodes that a shutdown has cordoned, where no startup has followed."""
     last = newest(survey.members)
-    if last is None or not last.cordoned or last.closed_by.endswith(STARTUP):
+    return last.cordoned if last and not last.closed_by.endswith(STARTUP) else ()
+
+
+def left_cordoned(survey: Survey) -> str:
+    """What to type where there are such nodes; else empty."""
+    if (last := newest(survey.members)) is None or not cordoned(survey):
         return ""
     return f"the shutdown of {when(last)} cordoned {', '.join(last.cordoned)}: requorum startup uncordons them"
 
@@ -141,6 +151,8 @@ def findings(survey: Survey) -> Iterator[Finding]:
         for member in survey.members:
             if why := contradiction(member, certificate):
                 text = f"not as the shutdown of {when(certificate)} left it: {why}"
+                if isinstance(member.live, LiveEvidence):
+                    text += "; if that was done on purpose, requorum startup --force accepts it"
                 yield Finding(level="danger", subject=member.name, text=text)
         if certificate.snapshots and not any(isinstance(member.live, LiveEvidence) for member in survey.members):
             text = f"{certificate.by} shut it down on {when(certificate)}; a snapshot from before: {certificate.snapshots[0]}"

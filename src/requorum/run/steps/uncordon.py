@@ -14,13 +14,13 @@ from requorum.run.steptype import StepType
 
 
 def by_hand(plan: Plan, _: None) -> tuple[str, ...]:
-    cordoned = " ".join(plan.power.certificate.cordoned) if plan.power.certificate else ""
+    cordoned = " ".join(plan.power.cordoned)
     return ("kubectl wait --for=condition=Ready nodes --all", f"kubectl uncordon {cordoned or 'NODE…'}")
 
 
 def do(context: Context, _: None) -> Outcome:
     """Leaves what somebody else has cordoned. Raises RequorumError where nodes that the certificate names stay cordoned."""
-    certificate, back = context.plan.power.certificate, prove_return.STEP.of(context.journal)
+    back = prove_return.STEP.of(context.journal)
     if back is None or back.proof is None:
         return Outcome()
     try:
@@ -29,7 +29,7 @@ def do(context: Context, _: None) -> Outcome:
     except RequorumError as err:
         context.go_on()
         why = "; ".join([err.message, *aftercare.look(context.asked_of(context.plan.speaker))])
-        if certificate and certificate.cordoned:
+        if context.plan.power.cordoned:
             raise RequorumError(f"etcd is back, and nodes stay cordoned: {why}", hint=err.hint) from err
         return Outcome(warnings=(f"the nodes were not looked at: {why}",))
 
