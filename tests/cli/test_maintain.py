@@ -25,6 +25,12 @@ from .test_off_switch import change_members, do, id_of, named, replace_by_hand, 
 __all__ = ["made"]
 
 
+def compact(live: Cluster) -> None:
+    """To the newest revision."""
+    flags = [f"--endpoints={live.first.client_url}", "--command-timeout=90s", "--physical"]
+    subprocess.run([live.etcd_dir / "etcdctl", "compact", *flags, str(live.revision())], check=True, timeout=100)
+
+
 def term(live: Cluster) -> int:
     """That of the first member's last entry."""
     return waldir.read_log(str(live.data / "member/wal"), live=True).last[0]
@@ -60,12 +66,13 @@ def test_compacted_by_hand_to_the_newest(version: str, requorum: Requorum, made:
     """As etcd's own recipe begins; and one member was restarted since. No write can move the revision on."""
     full = named(made(QUOTA, QUOTA, QUOTA, version=version))
     fill(full, keys=10)
-    full.call("/v3/kv/compaction", revision=full.revision(), physical=True)
+    compact(full)
     processes.stop_holders([full.members[2].data_dir])
     full.running += cluster.start(full.members[2:], full.etcd_dir)
     assert do(requorum, full, "maintain")["alarms_left"] == []
+    compact(written(full))
     do(requorum, full, "shutdown")
-    do(requorum, full, "startup")
+    assert do(requorum, full, "startup")["as_certified"]
 
 
 @pytest.mark.rotates(of=3)

@@ -247,6 +247,9 @@ def test_the_power_fails_as_etcd_opens_its_log(count: int, requorum: Requorum, l
     for member in live.members[:count]:
         *_, last = waldir.records_of(str(member.data_dir / "member/wal"))
         os.truncate(last.path, last.end)
+    assert (
+        "try requorum startup first" in requorum("survey", "--verify", "-i", live.inventory, "-o", "json", code=0).out
+    )
     assert do(requorum, live, "startup")["as_certified"]
 
 
@@ -280,7 +283,7 @@ def test_a_supervisor_starts_it_again(requorum: Requorum, made: Make) -> None:
     live.kill()
     loop = 'for _ in $(seq 900); do "$0" --config-file "$1" >/dev/null 2>&1; sleep 0.3; done'
     live.running.append(subprocess.Popen(["sh", "-c", loop, live.etcd_dir / "etcd", live.first.config]))
-    wait_until(lambda: bool(running(live)), "it runs")
+    written(live)
     child = requorum.start("shutdown", "-i", live.inventory, *live.yes, "--force")
     out, err = child.communicate(timeout=300)
     assert (child.returncode, "safe to" in out, "of m1 again" in err) == (7, False, True), out + err

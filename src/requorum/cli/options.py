@@ -208,7 +208,6 @@ def _accept(text: str) -> bool:
 
 
 @functools.cache  # nobody types it twice
-@functools.cache
 def _password() -> str:
     return str(click.prompt("sudo password of the hosts", hide_input=True, err=True))
 

@@ -33,6 +33,7 @@ MODULES = (
     "rollback",
     "runs",
     "shutdown",
+    "shutdown_checks",
     "startup",
     "survey",
     "together",

@@ -115,6 +115,8 @@ def _unfinished(world: World, survey: Survey) -> Iterator[Finding]:
 
 def _ups(world: World, judged: SurveyAndVerdict) -> Iterator[Finding]:
     """A rebuild changes the name with which the hook of a UPS confirms its shutdown."""
+    if not judged.verdict.cluster_id:
+        return
     cluster = judged.verdict.cluster
     ways = [world.connections[host.name] for host in judged.survey.hosts if not host.unreachable]
     ways = [Here("this machine"), *(way for way in ways if not way.local)]
@@ -122,9 +124,8 @@ def _ups(world: World, judged: SurveyAndVerdict) -> Iterator[Finding]:
     def stale(host: Connection) -> bool:
         with contextlib.suppress(RequorumError, OSError):
             text = host.call(files.read_file, UPS_SETTINGS).decode(errors="replace")
-            return cluster not in text and bool(
-                re.search(rf"(?m)^CLUSTER=\W?{re.escape(cluster[:-8])}[0-9a-f]{{8}}", text)
-            )
+            names = ["", *re.findall(r"(?m)^CLUSTER=[\"']?([^\s\"']*)", text)][-1].split(",")
+            return cluster not in names and any(name and name[:-8] == cluster[:-8] for name in names)
         return False
 
     for host in itertools.compress(ways, at_once(stale, ways)):

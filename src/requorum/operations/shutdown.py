@@ -55,7 +55,7 @@ def plan_shutdown(
         if math.isinf(within) or _must_yield(err):
             raise
         before = earlier.Earlier()
-    others = checks.other_clusters(world, survey, CHECKS * within)
+    others = checks.other_clusters(world, survey, max(CHECKS * within, LEAST_REACH_SECONDS))
     wanted = replace(
         wanted,
         not_stopped=checks.answering_unseen(world, survey),

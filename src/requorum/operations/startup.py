@@ -138,10 +138,10 @@ def _start(
     take_over: bool,
     looks: int = 3,
 ) -> Startup:
-    survey = _surveyed(world, off, tell)
+    survey = poweroff.vouched(_surveyed(world, off, tell))
     named = plans.with_members(world, survey, off)
     before = earlier.look(survey, world.connections, take_over=take_over)
-    judged = surveys.judged(poweroff.ignored(survey) if wanted.force else poweroff.vouched(survey))
+    judged = surveys.judged(poweroff.ignored(survey) if wanted.force else survey)
     clocks, notes = _clocks(world, survey, force=wanted.force)
     decision = procedure.decide(judged.survey, judged.verdict, interrupted=before.interrupted or wanted.force)
     if decision.way == "refuse":

@@ -50,7 +50,12 @@ def objections(survey: Survey, verdict: Verdict, powered_off: Collection[str]) -
 def running_beside(others: Mapping[str, Sequence[str]], power: Power) -> tuple[str, ...]:
     """A warning for each other cluster that runs on these hosts; raises Refused where they are to go off under it, unforced."""
     told = tuple(
-        f"the cluster {name} runs on {', '.join(hosts)} too, and this does not stop it: requorum shutdown --cluster {name}"
+        f"the cluster {name} is on {', '.join(hosts)} too, and was not seen to be stopped: "
+        + (
+            "it goes off with them, uncertified"
+            if power.poweroff and power.force
+            else f"requorum shutdown --cluster {name}"
+        )
         for name, hosts in others.items()
     )
     if told and power.poweroff and not power.force:

@@ -117,11 +117,17 @@ def prove(
 
 
 def compare(
-    members: Sequence[Asked], least_revision: int = 0, *, quiet: bool = False, later: Collection[int] = ()
+    members: Sequence[Asked],
+    least_revision: int = 0,
+    *,
+    quiet: bool = False,
+    later: Collection[int] = (),
+    as_newest: bool = False,
 ) -> Proof:
     """Compare members that serve: one cluster, one revision, one hash; raises RequorumError with the first difference.
 
-    ``later`` are the ids of members that are not missed: they join once these are proven.
+    ``later`` are the ids of members that are not missed: they join once these are proven. For ``as_newest``
+    see :func:`hash_at`: it reads each db twice if a client writes.
     """
     statuses = _settled(members, quiet=quiet)
     lists = at_once(lambda pair: _listed(*pair), zip(members, statuses, strict=True))
@@ -135,7 +141,7 @@ def compare(
         low = next(row for row in rows if row.revision == revision)
         raise RequorumError(f"{low.member} is at revision {revision}, at least {least_revision} was predicted")
     voting = [asked for asked, row in zip(members, rows, strict=True) if not row.learner]  # a learner gives no hash
-    digest, compacted = _equal_hash(voting, revision, max(row.db_size for row in rows))
+    digest, compacted = _equal_hash(voting, revision, max(row.db_size for row in rows), as_newest=as_newest)
     raised = alarms.read(ask(voting[0], ["alarm", "list"]))
     names = {peer.id: peer.name for listed in lists for peer in listed or ()}
     etcdctl = " ".join(["etcdctl", *voting[0].flags])
@@ -357,19 +363,19 @@ def _come_to_one(members: Sequence[Asked], first: list[dict[str, Any]]) -> tuple
         statuses = at_once(_status, members)
 
 
-def _equal_hash(members: Sequence[Asked], revision: int, size: int) -> tuple[str, int]:
+def _equal_hash(members: Sequence[Asked], revision: int, size: int, *, as_newest: bool) -> tuple[str, int]:
     """The hash at one revision and the compact revision, the same on every member; waits only for compactions to
     become the same."""
-    deadline, again = time.monotonic() + SETTLE_SECONDS, False
+    deadline = time.monotonic() + SETTLE_SECONDS
     while True:
         try:
-            answers = at_once(partial(hash_at, revision=revision, size=size, as_newest=again), members)
+            answers = at_once(partial(hash_at, revision=revision, size=size, as_newest=as_newest), members)
         except RequorumError as err:
-            if again or "has been compacted" not in err.message:
+            if as_newest or "has been compacted" not in err.message:
                 raise
             continue
         finally:
-            again = True
+            as_newest = True
         hashes = {member.name: answer for member, answer in zip(members, answers, strict=True)}
         if len({compacted for _, compacted in hashes.values()}) == 1:
             break

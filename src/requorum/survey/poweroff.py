@@ -67,4 +67,5 @@ def reopen(host: Connection, place: Place, config: MemberConfig, run: str) -> No
     """Undo :func:`close`: the run was rolled back, so the disks are those again that the certificate is about."""
     for copy in _copies(host, place, config):
         if isinstance(certificate := _read(*copy), PowerOff) and certificate.closed_by == run:
-            write(*copy, replace(certificate, closed_by=""))
+            with contextlib.suppress(OSError):  # a rollback must end on a full disk, too
+                write(*copy, replace(certificate, closed_by=""))

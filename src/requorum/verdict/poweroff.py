@@ -154,6 +154,11 @@ def findings(survey: Survey) -> Iterator[Finding]:
                 if isinstance(member.live, LiveEvidence):
                     text += "; if that was done on purpose, requorum startup --force accepts it"
                 yield Finding(level="danger", subject=member.name, text=text)
+        if vouched(survey) != survey:
+            text = (
+                "a log file is cut, yet every disk holds just what the shutdown certified: try requorum startup first"
+            )
+            yield Finding(level="warning", subject="cluster", text=text)
         if certificate.snapshots and not any(isinstance(member.live, LiveEvidence) for member in survey.members):
             text = f"{certificate.by} shut it down on {when(certificate)}; a snapshot from before: {certificate.snapshots[0]}"
             yield Finding(level="info", subject="cluster", text=text)

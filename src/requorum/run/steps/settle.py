@@ -67,7 +67,7 @@ def _settle(context: Context, members: Sequence[Asked]) -> Settled:
     at_once(lambda member: prove.wait_healthy(member, context.dead, prove.SETTLE_SECONDS), members)
     _renew_leases(members)
     quiet = power.until(context, lambda: _is_quiet(members), WRITER_SECONDS, bool)
-    proof = prove.compare(members)
+    proof = prove.compare(members, as_newest=quiet)
     return Settled(
         hash=proof.hash,
         revision=proof.revision,
