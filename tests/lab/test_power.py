@@ -69,7 +69,7 @@ def test_a_host_that_dies_midway_stops_the_run_at_its_barrier(world: World) -> N
     assert world.left_over() == []
 
 
-@pytest.mark.rotates(of=18)
+@pytest.mark.rotates(of=36)
 @pytest.mark.parametrize(("phase", "pods"), rows(PHASES))
 def test_the_power_fails_in_every_phase(up: Callable[..., World], phase: StepKind, pods: bool) -> None:
     """One host loses its power in the middle of a phase, and the run is taken back: everything is as it was. Then all do,

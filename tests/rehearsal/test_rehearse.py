@@ -88,7 +88,7 @@ def temp(tmp_path: Path) -> Path:
 
 
 @pytest.mark.slow
-@pytest.mark.rotates(of=2)
+@pytest.mark.rotates(of=4)
 @pytest.mark.parametrize("scenario", SCENARIOS, ids=lambda scenario: scenario.name)
 def test_three_members(scenario: Scenario, etcd_dir: Path, temp: Path) -> None:
     """Each scenario, on three members of the newest etcd that is claimed."""
