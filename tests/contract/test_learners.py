@@ -2,6 +2,7 @@
 
 import time
 from pathlib import Path
+from typing import Any
 
 import pytest
 
@@ -15,6 +16,13 @@ from requorum.survey.voters import voter_sets
 pytestmark = pytest.mark.etcd
 
 
+def change(gateway: Gateway, verb: str, body: dict[str, Any]) -> dict[str, Any]:
+    """Change the members. An older etcd answers a change before raft counts it as applied, and until then raft drops the next
+    one without an answer ("ignoring conf change" in its log). A write is committed only after that."""
+    gateway.call("/v3/kv/put", {"key": "Lw=="})
+    return gateway.call(f"/v3/cluster/member/{verb}", body)
+
+
 @pytest.mark.rotates(of=3)
 @pytest.mark.parametrize("version", etcds.VERSIONS)
 def test_a_learner_too_many_holds_no_url(version: str, tmp_path: Path) -> None:
@@ -22,16 +30,17 @@ def test_a_learner_too_many_holds_no_url(version: str, tmp_path: Path) -> None:
     programs = etcds.folder_of(version)
     (member,) = cluster.lay_out(tmp_path, 1, programs, "learners")
     gateway, late = Gateway(member.client_url, timeout=30), {"peerURLs": ["http://127.0.0.1:2"]}
+    running = []
     try:
         running = cluster.start([member], programs)
-        first = gateway.call("/v3/cluster/member/add", {"peerURLs": ["http://127.0.0.1:1"], "isLearner": True})
+        first = change(gateway, "add", {"peerURLs": ["http://127.0.0.1:1"], "isLearner": True})
         with pytest.raises(NoAnswer, match="too many learner"):
-            gateway.call("/v3/cluster/member/add", {**late, "isLearner": True})
-        gateway.call("/v3/cluster/member/remove", {"ID": first["member"]["ID"]})
+            change(gateway, "add", {**late, "isLearner": True})
+        change(gateway, "remove", {"ID": first["member"]["ID"]})
         time.sleep(1)  # an id is made of the URLs and the second
-        listed = gateway.call("/v3/cluster/member/add", late)["members"]
-        cluster.kill_at_once(running)
+        listed = change(gateway, "add", late)["members"]
     finally:
+        cluster.kill_at_once(running)
         gateway.close()
         cluster.end_all_below(tmp_path)
     log = waldir.read_log(str(member.data_dir / "member/wal"))

@@ -198,6 +198,8 @@ def remove(speaker: Member, member: Member) -> None:
     """Remove a member from the cluster; its disk stays as it is."""
     gateway = Gateway(speaker.client_url, timeout=30)
     try:
+        # Raft drops a change that comes on the heels of another. This question goes through the log, and so parts them.
+        gateway.call("/v3/maintenance/alarm", {"action": "GET"})
         listed = gateway.call("/v3/cluster/member/list", {})["members"]
         member_id = next(one["ID"] for one in listed if one.get("name") == member.name)
         deadline = time.monotonic() + LOAD_SECONDS
