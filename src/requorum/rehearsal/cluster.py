@@ -1,5 +1,6 @@
 """A throwaway etcd cluster on loopback: config files, an inventory, real processes, and their end."""
 
+import atexit
 import errno
 import os
 import random
@@ -72,6 +73,12 @@ def _reserve(port: int) -> bool:
     if len(_RESERVED) > MOST_RESERVED:
         _RESERVED.popleft().close()
     return True
+
+
+@atexit.register
+def _release_ports() -> None:
+    while _RESERVED:
+        _RESERVED.pop().close()
 
 
 def lay_out(root: Path, members: int, etcd_dir: Path, name: str, *, later: int = 0) -> list[Member]:
