@@ -25,7 +25,7 @@ from requorum.rehearsal.load import Load
 from . import clusters
 from .clusters import Cluster
 from .process import Requorum, wait_until
-from .terminal import Ask
+from .terminal import Ask, dialogue
 from .test_alarms import Make, made, put
 
 __all__ = ["made"]
@@ -336,6 +336,29 @@ def test_the_login_ends_under_a_time_limit(requorum: Requorum, made: Make) -> No
         child.send_signal(number)
     requorum.end(child, code=0)
     assert "requorum startup" in requorum.start("check", "-i", live.inventory).communicate(timeout=300)[0]
+
+
+@IN_TURN
+def test_the_second_of_two_clusters_fails(requorum: Requorum, made: Make) -> None:
+    """Once the first is changed, no exit code says that nothing was; the same command does what is left."""
+    live = written(made(0))
+    (other,) = cluster.lay_out(live.root / "events", 1, live.etcd_dir, "events")
+    live.running += cluster.start([other], live.etcd_dir)
+    with live.inventory.open("a") as file:
+        file.write(f"clusters: {{events: {{deployment: process, config: {other.config}}}}}\n")
+    where = ("-i", live.inventory, "--cluster=all")
+    names = requorum("shutdown", *where, "--dry-run", "-o", "name", code=0).out.split()
+    yes = ("--yes", "--confirm", ",".join(names))
+    child = requorum.stopped_at("done", "unlock", 1, "shutdown", *where, *yes)
+    (in_the_way := Path(f"{other.data_dir}.requorum")).touch()
+    child.send_signal(signal.SIGCONT)
+    ended = requorum.end(child, code=7)
+    assert (f"changed: {names[0]} is shut down" in ended.err, "safe to" in ended.out) == (True, False), ended
+    in_the_way.unlink()
+    assert requorum("shutdown", *where, *yes, code=0).out.count("safe to") == 1
+    code, screen = dialogue(requorum, ("startup", *where), ("to go on:", names[1]), ("to go on:", ""))
+    assert (code, f"changed: {names[1]} is up" in screen, running(live)) == (7, True, []), screen
+    assert requorum("startup", *where, *yes, code=0).out.count(" is up") == 2
 
 
 def test_etcd_comes_up_while_a_start_is_offered(requorum: Requorum, one: Cluster) -> None:

@@ -1,5 +1,6 @@
 """Shutdown and startup on real hosts, with a client that writes until it is refused."""
 
+import json
 import sys
 from collections.abc import Callable, Sequence
 from functools import partial
@@ -15,6 +16,7 @@ from requorum.rehearsal.wreck import fingerprint
 
 from . import wrecks
 from .test_kubernetes import DEPLOYMENT, WEBHOOK, deploy, works
+from .test_shared_hosts import active
 from .world import MANIFESTS, World, frozen, thawed
 
 pytestmark = [pytest.mark.etcd, pytest.mark.timeout(2400)]
@@ -48,6 +50,12 @@ gateway.call("/v3/maintenance/alarm", {"action": 1, "memberID": 7, "alarm": 1})
 def do(world: World, yes: Sequence[str], *words: object, codes: Sequence[int] = (DONE,)) -> dict[str, Any]:
     """A command, confirmed, and its report."""
     return world.requorum(*words, *yes, "-o", "json", codes=codes, seconds=400).answer
+
+
+def each(world: World, *words: object, code: int = DONE) -> list[dict[str, Any]]:
+    """The reports of a command, one for each cluster."""
+    out = world.requorum(*words, "-o", "json", codes=(code,), seconds=400).out
+    return [json.loads(text + "}") for text in out.split("\n}")[:-1]]
 
 
 def shut_down(world: World, yes: Sequence[str], *words: object) -> dict[str, Any]:
@@ -218,7 +226,7 @@ def test_the_operator_is_asked_about_a_drain(up: Up) -> None:
 class TestWhatGoesWrong:
     """The rows of one table."""
 
-    pytestmark = pytest.mark.rotates(of=9, together=True)
+    pytestmark = pytest.mark.rotates(of=10, together=True)
 
     def test_a_disk_is_swapped_and_an_address_lost(self, world: World) -> None:
         """Each is caught before anything starts. recover takes the fences over."""
@@ -249,14 +257,41 @@ class TestWhatGoesWrong:
             pass
         for yes in (main, events):
             assert "node3 too" in world.requorum("shutdown", "--poweroff", *yes, codes=(REFUSED,)).err
-        (world.lab.host("node1").root / "etc/default/requorum").write_text(f"CLUSTER={main[-1][:-8]}{0:08}\n")
-        assert f"set CLUSTER={main[-1]}" in world.requorum("check", codes=(WARNED,)).out
+        (world.lab.host("node1").root / "etc/default/requorum").write_text(f"CLUSTER={main[-1]}\n")
+        assert "would not shut every cluster down" in world.requorum("check", codes=(WARNED,)).out
         assert do(world, main, "shutdown", "--hold", codes=(WARNED,))["safe"] == []
         assert do(world, events, "shutdown", "--hold")["safe"] == [*world.disks]
         assert do(world, main, "shutdown", "--poweroff")["off"] == [*world.disks]
         reboot(world)
-        for yes in (events, main):
-            assert do(world, yes, "startup")["as_certified"]
+        assert do(world, events, "startup")["as_certified"]
+        assert not active(world, "kube-apiserver"), "it waits for the main cluster"
+        assert do(world, main, "startup")["as_certified"]
+        whole(world)
+
+    def test_all_clusters_in_one_go(self, up: Up) -> None:
+        """What speaks against one keeps both as they are; on battery the other is stopped all the same."""
+        world = up(events=True, control_host=True)
+        names = world.requorum("shutdown", "--cluster=all", "--dry-run", "-o", "name").out.split()
+        both, main = (["--cluster=all", "--yes", "--confirm", ",".join(some)] for some in (names, names[:1]))
+        with world.writing(50, count=2):
+            pass
+        assert "--confirm " + names[1] in world.requorum("shutdown", *main, codes=(REFUSED,)).err
+        (hurried,) = each(world, "shutdown", *main, "--within=10m", code=WARNED)
+        assert (hurried["safe"], active(world, "etcd"), active(world, "etcd-events")) == ([], [], [*world.disks])
+        each(world, "startup", *both)
+        first, last = each(world, "shutdown", *both, "--hold", "--poweroff", "--within=10m")
+        assert (first["safe"], first["off"], last["off"][1:]) == ([], [], [*world.disks])
+        assert not first["certificate"]["doubts"] + last["certificate"]["doubts"]
+        world.lab.cut(*(host.name for host in world.lab.machines))
+        world.lab.boot()
+        folder = world.disk("node1").data_dir / "member"
+        folder.rename(world.folder / "away")
+        assert "etcd1: its log is gone" in world.requorum("startup", *both, codes=(REFUSED,)).err
+        assert not active(world, "etcd-events"), "all are judged before one starts"
+        (world.folder / "away").rename(folder)
+        back = each(world, "startup", *both)
+        assert [(one["cluster"], one["as_certified"]) for one in back] == [(name, True) for name in names[::-1]]
+        assert (active(world, "etcd-events"), cordoned(world)) == ([*world.disks], [])
         whole(world)
 
     def test_ssh_is_gone(self, world: World) -> None:
@@ -384,8 +419,9 @@ class TestWhatGoesWrong:
     @pytest.mark.parametrize("daemon", ["nut", "apcupsd"])
     def test_a_ups(self, up: Up, daemon: str) -> None:
         """Set up as the how-to says, on one of the nodes: on battery, power back, low battery, all off, power back."""
-        world = up(ups=daemon)
-        ups.install(world.lab, "node1", world.yes[-1])
+        world = up(ups=daemon, events=daemon == "nut")
+        names = world.requorum("shutdown", "--cluster=all", "--dry-run", "-o", "name").out.split()
+        ups.install(world.lab, "node1", ",".join(names))
         marker = world.lab.host("node1").root / "var/lib/requorum/ups-shutdown"
 
         def logged(text: str) -> bool:

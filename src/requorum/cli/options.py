@@ -129,7 +129,7 @@ def where(func: F) -> F:
         default="",
         envvar="REQUORUM_CLUSTER",
         metavar="NAME",
-        help="Another etcd on the same hosts, such as events (etcd-events).",
+        help="Another etcd on the same hosts, such as events (etcd-events); recover, shutdown and startup take all, too.",
     )(wrapped)
     result: F = hosts(made)
     return result

@@ -8,6 +8,7 @@ import os
 import signal
 import sys
 import threading
+from dataclasses import replace
 from typing import TYPE_CHECKING
 
 import click
@@ -103,15 +104,16 @@ def shutdown(
             if code and within is not None:
                 _leave_soon(code)
         return code
-    with hosts.opened(where, powered_off) as world:
-        plan = operation.plan_shutdown(
-            where, world, wanted, back_by=day, powered_off=powered_off, within=limit, take_over=take_over
-        ).plan
-    if options.for_programs(output):
-        render.data(plan, output, [plan.cluster])
-    else:
-        render_power.plan(plan, commands=True)
-    return errors.DONE_WITH_WARNINGS if plan.warnings else errors.DONE
+    with hosts.opened_each(where, powered_off) as worlds:
+        every = operation.plan_shutdown(
+            where, worlds, wanted, back_by=day, powered_off=powered_off, within=limit, take_over=take_over
+        )
+    for _, planned in every:
+        if options.for_programs(output):
+            render.data(planned.plan, output, [planned.plan.cluster])
+        else:
+            render_power.plan(planned.plan, commands=True)
+    return errors.DONE_WITH_WARNINGS if any(planned.plan.warnings for _, planned in every) else errors.DONE
 
 
 @click.command()
@@ -148,10 +150,10 @@ def startup(
     operator = consent.operator(yes, confirm, output)
     try:
         done = operation.start_up(where, operator, wanted, wake=wake, powered_off=powered_off, take_over=take_over)
+        return max([render_power.startup(one, output) for one in done])
     except operation.NotStarted as err:
-        render_power.not_started(err.judged, output, options.again(where, powered_off))
+        render_power.not_started(err.judged, output, options.again(replace(where, cluster=err.called), powered_off))
         raise
-    return render_power.startup(done, output)
 
 
 def _leave_soon(code: int) -> None:

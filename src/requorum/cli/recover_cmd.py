@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import contextlib
-from dataclasses import replace as replace_in
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -14,10 +12,6 @@ from requorum.errors import UsageError
 
 if TYPE_CHECKING:
     from requorum.operations.hosts import Where
-    from requorum.operations.operator import Operator
-
-ALL = "all"
-"""The name that stands for all clusters of an inventory."""
 
 
 @click.command()
@@ -51,7 +45,7 @@ def recover(
     prints all steps.
     """
     from requorum.cli import render_run, screen
-    from requorum.operations import hosts, plan, replace
+    from requorum.operations import hosts, plan, replace, together
     from requorum.operations import recover as operation
 
     operator = consent.operator(yes, confirm, output, explain=explain)
@@ -59,10 +53,12 @@ def recover(
         if snapshots or source or powered_off or without or seen_revision:
             raise UsageError("--plan already says what to recover from, who takes part, and what was served")
         return render_run.recovery(operation.recover_saved(plan.load(plan_path), where, operator), output)
-    if where.cluster == ALL:
+    if where.cluster == hosts.ALL:
         if snapshots or source or seen_revision:
-            raise UsageError(f"--cluster {ALL} takes no source, no snapshot and no revision: each is one cluster's")
-        return _all(where, powered_off, without, operator, output)
+            raise UsageError("--cluster all takes no source, no snapshot and no revision: each is one cluster's")
+        with hosts.opened_each(where, powered_off) as worlds:
+            done = together.recover_all(worlds, operator, powered_off=powered_off, without=without, tell=where.tell)
+            return max([render_run.recovery(recovery, output) for recovery in done])
     with hosts.opened(where, powered_off) as world:
         recovery = operation.recover(
             world,
@@ -78,19 +74,6 @@ def recover(
             if click.confirm("\n" + screen.printable(f"Replace {left.member} now ({left.why})?"), err=True):
                 code = render_run.recovery(replace.replace(world, left.member, operator), output) or code
     return code
-
-
-def _all(where: Where, powered_off: tuple[str, ...], without: tuple[str, ...], operator: Operator, output: str) -> int:
-    """Recover every cluster that the inventory names."""
-    from requorum.cli import render_run
-    from requorum.operations import hosts, together
-
-    where = replace_in(where, cluster="")
-    names = ["", *where.inventory().others]
-    with contextlib.ExitStack() as stack:
-        worlds = [stack.enter_context(hosts.opened(replace_in(where, cluster=name), powered_off)) for name in names]
-        done = together.recover_all(worlds, operator, powered_off=powered_off, without=without, tell=where.tell)
-        return max([render_run.recovery(recovery, output) for recovery in done])
 
 
 @click.command()
@@ -123,7 +106,7 @@ def resume(
     operator = consent.operator(yes, confirm, output)
     if run.endswith(SHUTDOWN):
         done = shutdown.resume(run, where, operator, take_over=take_over, without=without)
-        return render_power.shutdown(done, output, options.again(where))
+        return render_power.shutdown([done], output, options.again(where))
     if run.endswith(STARTUP):
         return render_power.startup(
             startup.switch_on_after(run, where, operator, take_over=take_over, without=without), output

@@ -1,6 +1,6 @@
 """A shutdown, a startup and maintenance, for people."""
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 
 from requorum import errors
 from requorum.cli import following, options, render, screen
@@ -26,25 +26,30 @@ def plan(planned: Plan, *, commands: bool = False) -> None:
     _remarks(planned.warnings)
 
 
-def shutdown(done: Shutdown, output: str, where: Sequence[str]) -> int:
-    """How far it came; returns the exit code, and raises StoppedMidway where something may still run."""
-    if options.for_programs(output):
-        render.data(done, output, [done.run])
-    else:
-        _shutdown(done, where)
-    if done.left:
+def shutdown(turns: Iterable[Shutdown], output: str, where: Sequence[str]) -> int:
+    """How far each cluster came; returns the exit code, and raises StoppedMidway where something may still run."""
+    every = []
+    for done in turns:
+        every.append(done)
+        if options.for_programs(output):
+            render.data(done, output, [done.run])
+        else:
+            _shutdown(done)
+    if not options.for_programs(output):
+        screen.say(f"to bring it back: {following.typed('startup', *where)}")
+    if left := [f"{part.host}: {part.why}" for done in every for part in done.left]:
         raise errors.StoppedMidway(
-            "; ".join(f"{part.host}: {part.why}" for part in done.left),
+            "; ".join(dict.fromkeys(left)),
             changed="no member's data was changed; what could be stopped is stopped",
             hint=(
                 "requorum shutdown --force tries again (with --hold, nothing can restart etcd), requorum "
                 "startup switches everything back on"
             ),
         )
-    return errors.DONE_WITH_WARNINGS if done.warnings else errors.DONE
+    return errors.DONE_WITH_WARNINGS if any(done.warnings for done in every) else errors.DONE
 
 
-def _shutdown(done: Shutdown, where: Sequence[str]) -> None:
+def _shutdown(done: Shutdown) -> None:
     certificate = done.certificate
     state = "is shut down in part" if done.left else "was shut down already" if done.already else "is shut down"
     _headline(f"{done.cluster} {state}", done.warnings)
@@ -67,7 +72,6 @@ def _shutdown(done: Shutdown, where: Sequence[str]) -> None:
         screen.console().print(
             f"safe to {'suspend' if done.suspend else 'switch off'} now, in this order: {', '.join(done.safe)}"
         )
-    screen.say(f"to bring it back: {following.typed('startup', *where)}")
 
 
 def _certified(certificate: PowerOff, earlier: bool) -> dict[str, str]:

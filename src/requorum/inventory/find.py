@@ -34,8 +34,8 @@ def open_inventory(
     else:
         found = _open(path, {name: word for name, word in zip(_TYPED, (user, key), strict=True) if word})
         found = _only(found, hosts) if hosts else found
-    if cluster not in ("", found.cluster):
-        return own.of_another(found, cluster)
+    if cluster:
+        return found if cluster == found.cluster else own.of_another(found, cluster)
     beside = tuple(
         f"these hosts run another cluster, {name}, which is not looked at now: --cluster {name}"
         for name in found.others

@@ -82,6 +82,11 @@ class Inventory:
         """The folder that the file is in."""
         return self.path.parent
 
+    @property
+    def called(self) -> str:
+        """What ``--cluster`` calls it; empty for the main one."""
+        return self.cluster.removeprefix(f"{self.main.cluster}-") if self.main else ""
+
 
 def of_another(inventory: Inventory, name: str) -> Inventory:
     """The same hosts, as those of another cluster that the inventory names; raises UsageError where it names none like that."""

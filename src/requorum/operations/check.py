@@ -12,6 +12,7 @@ from requorum.errors import RequorumError
 from requorum.hosts import files
 from requorum.hosts.connection import Connection, Here
 from requorum.hosts.everywhere import at_once
+from requorum.inventory.inventory import neighbours
 from requorum.operations import ready
 from requorum.operations import survey as surveys
 from requorum.operations.hosts import World
@@ -114,10 +115,11 @@ def _unfinished(world: World, survey: Survey) -> Iterator[Finding]:
 
 
 def _ups(world: World, judged: SurveyAndVerdict) -> Iterator[Finding]:
-    """A rebuild changes the name with which the hook of a UPS confirms its shutdown."""
+    """A rebuild changes the name with which the hook of a UPS confirms its shutdown; and it needs one for each cluster."""
     if not judged.verdict.cluster_id:
         return
-    cluster = judged.verdict.cluster
+    cluster, others = judged.verdict.cluster, [one.cluster for one in neighbours(world.inventory).values()]
+    wanted = {cluster.rpartition("-")[0], *others}
     ways = [world.connections[host.name] for host in judged.survey.hosts if not host.unreachable]
     ways = [Here("this machine"), *(way for way in ways if not way.local)]
 
@@ -125,11 +127,17 @@ def _ups(world: World, judged: SurveyAndVerdict) -> Iterator[Finding]:
         with contextlib.suppress(RequorumError, OSError):
             text = host.call(files.read_file, UPS_SETTINGS).decode(errors="replace")
             names = ["", *re.findall(r"(?m)^CLUSTER=[\"']?([^\s\"']*)", text)][-1].split(",")
-            return cluster not in names and any(name and name[:-8] == cluster[:-8] for name in names)
+            named = wanted & {name.rpartition("-")[0] for name in names}
+            return bool(named) and (cluster not in names or named != wanted)
         return False
 
     for host in itertools.compress(ways, at_once(stale, ways)):
         text = f"its UPS would not shut the cluster down: set CLUSTER={cluster} in {UPS_SETTINGS}"
+        if others:
+            text = (
+                f"its UPS would not shut every cluster down: CLUSTER in {UPS_SETTINGS} must be what requorum shutdown "
+                f"--cluster all --dry-run -o name prints, joined by commas"
+            )
         yield Finding(level="warning", subject=host.name, text=text, name="ups")
 
 

@@ -3,7 +3,7 @@
 import contextlib
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 
 from requorum.errors import RequorumError, Unreachable, UsageError
@@ -20,6 +20,8 @@ from requorum.procedures.values import Plan
 from requorum.survey import at_hand
 
 WAIT_STEP = 2.0
+ALL = "all"
+"""The name that stands for all clusters of an inventory."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -76,6 +78,21 @@ def opened(at: Where, powered_off: Sequence[str] = ()) -> Iterator[World]:
     addresses = {host.name: host.address for host in inventory.hosts}
     with connected(addresses, at, powered_off) as connections:
         yield World(inventory=inventory, connections=connections, programs=programs)
+
+
+def each_cluster(at: Where) -> list[Where]:
+    """The cluster that was named; for :data:`ALL` each of the inventory's, the main one first."""
+    if at.cluster != ALL:
+        return [at]
+    main = replace(at, cluster="").inventory()
+    return [replace(at, cluster=name) for name in (main.cluster, *main.others)]
+
+
+@contextlib.contextmanager
+def opened_each(at: Where, powered_off: Sequence[str] = ()) -> Iterator[list[World]]:
+    """Open the hosts for :func:`each_cluster`."""
+    with contextlib.ExitStack() as stack:
+        yield [stack.enter_context(opened(one, powered_off)) for one in each_cluster(at)]
 
 
 @contextlib.contextmanager

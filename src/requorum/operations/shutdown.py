@@ -4,13 +4,13 @@ import contextlib
 import datetime
 import math
 import time
-from collections.abc import Sequence
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import replace
 
 from requorum.errors import Locked, RequorumError, Unreachable, UsageError
 from requorum.hosts import net
-from requorum.hosts.everywhere import in_time
-from requorum.operations import hosts, machines, recover
+from requorum.hosts.everywhere import at_once, in_time
+from requorum.operations import hosts, machines, recover, together
 from requorum.operations import plan as plans
 from requorum.operations import shutdown_checks as checks
 from requorum.operations import survey as surveys
@@ -30,21 +30,61 @@ from requorum.verdict import poweroff
 
 REACH, CHECKS, LAST_RESORT, MACHINES = 0.15, 0.15, 0.25, 0.2
 """The shares of a time limit: to reach the hosts, for the checks, kept for the last resort, and kept for the machines to go."""
+LATER = 0.25
+"""Of the time that is left, the share of the clusters that come after one. Their writers are stopped by then."""
 LEAST_REACH_SECONDS = 5.0
 
 
 def plan_shutdown(
     at: Where,
-    world: World,
+    worlds: Sequence[World],
     wanted: Power,
     *,
     back_by: datetime.date | None = None,
     powered_off: Sequence[str] = (),
     within: float = math.inf,
     take_over: bool = False,
+    gate_name: Callable[[str], object] = str,
+) -> list[tuple[World, Planned]]:
+    """What would be done, cluster by cluster; a plan without phases for one that is shut down already. Certificates must last
+    until the end of the day ``back_by``. ``within`` (seconds) forces it, and bounds what is waited for.
+
+    Raises Refused, Locked or Unreachable. Forced, only the first cluster does: no other keeps that from being stopped.
+    """
+    wanted = replace(wanted, force=wanted.force or math.isfinite(within))
+    passed_over: list[str] = []
+
+    def one(world: World) -> tuple[World, Planned] | None:
+        first = world is worlds[0]
+        own = wanted if first else replace(wanted, drain=0.0, kubeconfig="")
+        try:
+            with together.turn_of(world, worlds):
+                planned = _plan(at, world, own, back_by, powered_off, within, take_over, alone=len(worlds) == 1)
+                gate_name(planned.plan.cluster)
+        except RequorumError as err:
+            if first or not wanted.force or _must_yield(err):
+                raise
+            passed_over.append(err.message)
+            return None
+        return world, planned
+
+    # With time to spare the operator may be asked for host keys, and that takes this thread.
+    every = [*filter(None, map(one, worlds) if math.isinf(within) else at_once(one, worlds))]
+    in_turn = procedure.in_turn([planned.plan for _, planned in every], passed_over)
+    return [(world, replace(planned, plan=plan)) for (world, planned), plan in zip(every, in_turn, strict=True)]
+
+
+def _plan(
+    at: Where,
+    world: World,
+    wanted: Power,
+    back_by: datetime.date | None,
+    powered_off: Sequence[str],
+    within: float,
+    take_over: bool,
+    *,
+    alone: bool,
 ) -> Planned:
-    """What would be done; a plan without phases where the cluster is shut down already. Certificates must last until the end of
-    the day ``back_by``. ``within`` (seconds) forces it, and bounds what is waited for. Raises Refused, Locked or Unreachable."""
     survey, silent = _surveyed(world, powered_off, within)
     verdict, absent = surveys.judged(survey).verdict, (*powered_off, *silent)
     workers = fetch.workers_of(world.inventory)
@@ -55,12 +95,11 @@ def plan_shutdown(
         if math.isinf(within) or _must_yield(err):
             raise
         before = earlier.Earlier()
-    others = checks.other_clusters(world, survey, max(CHECKS * within, LEAST_REACH_SECONDS))
+    others = checks.other_clusters(world, survey, max(CHECKS * within, LEAST_REACH_SECONDS)) if alone else {}
     wanted = replace(
         wanted,
         not_stopped=checks.answering_unseen(world, survey),
         shared=tuple(sorted({name for names in others.values() for name in names})),
-        force=wanted.force or math.isfinite(within),
         workers=tuple(host for host in workers if host.name not in powered_off),
     )
     beside = procedure.running_beside(others, wanted)
@@ -133,30 +172,49 @@ def shut_down(
     powered_off: Sequence[str] = (),
     within: float = math.inf,
     take_over: bool = False,
-) -> Shutdown:
-    """Carry out what :func:`plan_shutdown` plans. Raises StoppedMidway where a step fails; forced, it stops what it
-    can instead, and the report says what is left."""
+) -> Iterator[Shutdown]:
+    """Carry out what :func:`plan_shutdown` plans, and yield how far each cluster came. Raises StoppedMidway where a step fails;
+    forced, it stops what it can instead, and the report says what is left."""
     operator.gate_presence()
     deadline = time.monotonic() + within
-    with hosts.opened(at, powered_off) as world:
-        planned = plan_shutdown(
-            at, world, wanted, back_by=back_by, powered_off=powered_off, within=within, take_over=take_over
+    stopped_by = deadline - MACHINES * within if wanted.poweroff and math.isfinite(within) else deadline
+    with hosts.opened_each(at, powered_off) as worlds:
+        every = plan_shutdown(
+            at,
+            worlds,
+            wanted,
+            back_by=back_by,
+            powered_off=powered_off,
+            within=within,
+            take_over=take_over,
+            gate_name=operator.gate_name,
         )
-        plan = planned.plan
-        operator.gate_name(plan.cluster)
-        if plan.phases or wanted.poweroff:
-            operator.show(planned)
-            operator.gate(procedure.announcement(plan), plan.cluster)
-        if not plan.phases:
-            report = _already(planned)
-        elif plan.power.force:
-            stopped_by = deadline - MACHINES * within if wanted.poweroff and math.isfinite(within) else deadline
-            report = _hurried(planned, world, operator, stopped_by, take_over=take_over)
-        else:
-            journal = recover.begun(planned, world.connections)
-            recover.carry_out(journal, world.programs, operator, fresh=True, take_over=take_over)
-            report = _report(plan, journal)
-        return machines.power_off(plan, world.connections, at, report, deadline) if wanted.poweroff else report
+        for _, planned in every:
+            if planned.plan.phases or planned.plan.power.poweroff:
+                operator.show(planned)
+                operator.gate(procedure.announcement(planned.plan), planned.plan.cluster)
+        reports: list[Shutdown] = []
+        for world, planned in every:
+            now = time.monotonic()
+            by = stopped_by if world is every[-1][0] else now + (1 - LATER) * (stopped_by - now)
+            done = [f"{one.cluster} is shut down{' in part' * bool(one.left)}" for one in reports if not one.already]
+            with together.turn_of(world, worlds, done):
+                report = _carried_out(planned, world, operator, by, take_over=take_over)
+            if planned.plan.power.poweroff:
+                report = machines.power_off(planned.plan, world.connections, at, report, deadline)
+            unsafe = {part.host for one in reports for part in one.left}
+            reports.append(replace(report, safe=tuple(name for name in report.safe if name not in unsafe)))
+            yield reports[-1]
+
+
+def _carried_out(planned: Planned, world: World, operator: Operator, deadline: float, *, take_over: bool) -> Shutdown:
+    if not planned.plan.phases:
+        return _already(planned)
+    if planned.plan.power.force:
+        return _hurried(planned, world, operator, deadline, take_over=take_over)
+    journal = recover.begun(planned, world.connections)
+    recover.carry_out(journal, world.programs, operator, fresh=True, take_over=take_over)
+    return _report(planned.plan, journal)
 
 
 def resume(

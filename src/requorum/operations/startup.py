@@ -3,7 +3,7 @@ from any state that a shutdown or a startup can be interrupted in, so it is also
 
 import time
 from collections.abc import Callable, Iterator, Sequence
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from pathlib import Path
 
 from requorum.deployments import reach
@@ -11,8 +11,8 @@ from requorum.deployments.systemd.values import NamedUnit
 from requorum.errors import Refused, RequorumError, StoppedMidway, Unreachable, UsageError
 from requorum.hosts import machine
 from requorum.hosts.everywhere import at_once
-from requorum.inventory.inventory import Host, Inventory
-from requorum.operations import check, hosts, machines, recover
+from requorum.inventory.inventory import Host, Inventory, neighbours
+from requorum.operations import check, hosts, machines, recover, shutdown_checks, together
 from requorum.operations import plan as plans
 from requorum.operations import survey as surveys
 from requorum.operations.hosts import Where, World
@@ -35,18 +35,33 @@ BOOT_SECONDS = 600.0
 """So long hosts that were woken are waited for, unless another time is named."""
 COMING_SECONDS = 60.0
 UNCHANGED = "nothing was started or changed"
+KEPT_BACK = "Kubernetes is left as it is until the main cluster is back: its startup does the rest"
 
 
 class NotStarted(Refused):
     """the disks do not allow it"""
 
-    def __init__(self, why: str, judged: SurveyAndVerdict) -> None:
+    def __init__(self, why: str, judged: SurveyAndVerdict, called: str) -> None:
         forced = "; if that was done on purpose: requorum startup --force passes over the certificate"
         hint = "requorum survey --verify says what to type, and what would be lost; after that, requorum startup does the rest"
         super().__init__(
             why, changed=UNCHANGED, hint=hint + (forced if poweroff.in_force(judged.survey.members) else "")
         )
-        self.judged = judged
+        self.judged, self.called = judged, called
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class _Found:
+    """What a startup has looked at, and decided. ``survey`` has the certificate, also where ``judged`` passes over it; ``named``
+    are the hosts that are off, with their members; ``clocks`` are warnings."""
+
+    survey: Survey
+    judged: SurveyAndVerdict
+    named: Sequence[str]
+    before: earlier.Earlier
+    decision: procedure.Decision
+    clocks: Sequence[str]
+    notes: Sequence[str]
 
 
 def start_up(
@@ -57,15 +72,17 @@ def start_up(
     wake: str = "",
     powered_off: Sequence[str] = (),
     take_over: bool = False,
-) -> Startup:
-    """``wake`` is a command that switches one host on (:func:`requorum.operations.machines.wake`); it is run for
-    those that do not answer. ``wanted.force`` passes over wrong clocks and the certificate, never over the verdict.
+) -> Iterator[Startup]:
+    """Judge each cluster that is named, then bring them back, the main one last; yields what came of each.
+
+    ``wake`` is a command that switches one host on (:func:`requorum.operations.machines.wake`); it is run for those that do
+    not answer. ``wanted.force`` passes over wrong clocks and the certificate, never over the verdict.
 
     Raises Refused, Locked or Unreachable before anything is started, StoppedMidway after.
     """
     operator.gate_presence()
     if wake:
-        inventory = at.inventory()
+        inventory = hosts.each_cluster(at)[0].inventory()
         every = [host for host in (*inventory.hosts, *inventory.workers) if host.name not in powered_off]
         with hosts.connected(
             {host.name: host.address for host in every}, replace(at, wait=0, accept=None)
@@ -75,11 +92,19 @@ def start_up(
         for fault in machines.wake(wake, [host for host in every if host.name in asleep]):
             at.tell(f"warning: {fault}")
         at = replace(at, wait=at.wait or BOOT_SECONDS)
-    with hosts.opened(at, powered_off) as world:
-        workers = {host.name for host in world.inventory.workers}
-        return _start(
-            world, operator, wanted, [name for name in powered_off if name not in workers], at.tell, take_over=take_over
-        )
+    with hosts.opened_each(at, powered_off) as worlds:
+        workers = {host.name for host in worlds[0].inventory.workers}
+        off = [name for name in powered_off if name not in workers]
+        judged, done = list[_Found](), list[str]()
+        for world in worlds:
+            with together.turn_of(world, worlds):
+                judged.append(found := _judge(world, wanted, off, at.tell, take_over=take_over))
+                operator.gate_name(found.judged.verdict.cluster)
+        for world, found in reversed([*zip(worlds, judged, strict=True)]):
+            with together.turn_of(world, worlds, done):
+                report = _start(world, found, operator, wanted, off, at.tell, take_over=take_over)
+            done.append(f"{report.cluster} is up")
+            yield report
 
 
 def switch_on_after(
@@ -99,7 +124,8 @@ def switch_on_after(
         off = (*journal.absent, *plan.powered_off)
         if plan.kind == "shutdown":
             _gate_later(plan, surveys.survey_hosts(world, (), off, in_full=False))
-        report = _start(world, operator, wanted, off, at.tell, take_over=take_over)
+        found = _judge(world, wanted, off, at.tell, take_over=take_over)
+        report = _start(world, found, operator, wanted, off, at.tell, take_over=take_over)
         if plan.kind == "startup":
             journal.write(journals.FINISHED, successor=report.run)
         elif not journal.absent:
@@ -128,8 +154,28 @@ def _inventory_of(plan: Plan) -> Inventory:
     return Inventory(path=Path("/"), cluster=plan.cluster.rsplit("-", 1)[0], hosts=every, tools=None, snapshots=())
 
 
+def _judge(
+    world: World, wanted: Power, off: Sequence[str], tell: Callable[[str], object], *, take_over: bool
+) -> _Found:
+    """Changes nothing; raises Refused, Locked or Unreachable where nothing may be started."""
+    survey = poweroff.vouched(_surveyed(world, off, tell))
+    named = plans.with_members(world, survey, off)
+    before = earlier.look(survey, world.connections, take_over=take_over)
+    judged = surveys.judged(poweroff.ignored(survey) if wanted.force else survey)
+    clocks, notes = _clocks(world, survey, force=wanted.force)
+    decision = procedure.decide(judged.survey, judged.verdict, interrupted=before.interrupted or wanted.force)
+    if decision.way == "refuse":
+        raise NotStarted(decision.why, judged, world.inventory.called)
+    if decision.way == "start":
+        _gate_obstacles(world, survey, decision.start)
+    return _Found(
+        survey=survey, judged=judged, named=named, before=before, decision=decision, clocks=clocks, notes=notes
+    )
+
+
 def _start(
     world: World,
+    found: _Found,
     operator: Operator,
     wanted: Power,
     off: Sequence[str],
@@ -138,14 +184,7 @@ def _start(
     take_over: bool,
     looks: int = 3,
 ) -> Startup:
-    survey = poweroff.vouched(_surveyed(world, off, tell))
-    named = plans.with_members(world, survey, off)
-    before = earlier.look(survey, world.connections, take_over=take_over)
-    judged = surveys.judged(poweroff.ignored(survey) if wanted.force else survey)
-    clocks, notes = _clocks(world, survey, force=wanted.force)
-    decision = procedure.decide(judged.survey, judged.verdict, interrupted=before.interrupted or wanted.force)
-    if decision.way == "refuse":
-        raise NotStarted(decision.why, judged)
+    survey, judged, decision = found.survey, found.judged, found.decision
     if decision.way == "recover":
         tell(decision.why)
         try:
@@ -156,38 +195,50 @@ def _start(
             if looks == 1:
                 raise
             tell("etcd has come up by itself meanwhile")
-            return _start(world, operator, wanted, off, tell, take_over=take_over, looks=looks - 1)
+            found = _judge(world, wanted, off, tell, take_over=take_over)
+            return _start(world, found, operator, wanted, off, tell, take_over=take_over, looks=looks - 1)
         rest = _after(recovery, world, operator, wanted, off)
         said = [text for text in recovery.warnings if text != poweroff.left_cordoned(judged.survey)]
         return replace(
             rest, found=decision.why, recovery=recovery, warnings=tuple(dict.fromkeys((*said, *rest.warnings)))
         )
-    _gate_obstacles(world, survey, decision.start)
     run, tools = plans.new_run() + STARTUP, world.programs.folder if world.programs else ""
-    wanted = replace(wanted, cordoned=poweroff.cordoned(survey))
-    plan = procedure.startup_plan(judged.survey, judged.verdict, decision, wanted, run=run, tools=tools, ran=before.ran)
-    warnings = [*plan.warnings, *clocks, *shutdown.expiring(check.certificates_of(world, survey), time.time())]
+    stopped = neighbours(world.inventory).keys() - shutdown_checks.other_clusters(world, survey, COMING_SECONDS).keys()
+    main = world.inventory.main
+    wanted = replace(wanted, cordoned=poweroff.cordoned(survey), etcd_only=main is not None and main.cluster in stopped)
+    plan = procedure.startup_plan(
+        judged.survey, judged.verdict, decision, wanted, run=run, tools=tools, ran=found.before.ran
+    )
+    warnings = [*plan.warnings, *found.clocks, *shutdown.expiring(check.certificates_of(world, survey), time.time())]
     warnings += [
         f"{name} was left out: type requorum startup again when it is back"
         for name in off
         if name in world.connections.names()
     ]
+    warnings += [
+        f"the cluster {name} is on these hosts too, and does not run: requorum startup --cluster {name}"
+        for name in sorted(() if main else stopped)
+    ]
     plan = replace(
-        plan, warnings=tuple(warnings), powered_off=tuple(name for name in named if name in judged.verdict.unsurveyed)
+        plan,
+        warnings=tuple(warnings),
+        powered_off=tuple(name for name in found.named if name in judged.verdict.unsurveyed),
     )
     planned = Planned(survey=judged.survey, verdict=judged.verdict, plan=runbook.written_out(plan))
     operator.show(planned)
     operator.gate(f"This starts {plan.cluster}.", plan.cluster)
     journal = recover.begun(planned, world.connections)
     recover.carry_out(journal, world.programs, operator, fresh=True, take_over=take_over)
-    return _report(journal, notes)
+    return _report(journal, (*found.notes, *[KEPT_BACK] * wanted.etcd_only))
 
 
 def _after(recovery: Recovery, world: World, operator: Operator, wanted: Power, off: Sequence[str]) -> Startup:
     """What only a startup does, once a start as is has run with all the precautions of a recovery."""
     agreed = replace(operator, yes=True, confirm=recovery.cluster, show=lambda _: None)
     try:
-        return _start(world, agreed, wanted, off, str, take_over=False)
+        return _start(
+            world, _judge(world, wanted, off, str, take_over=False), agreed, wanted, off, str, take_over=False
+        )
     except RequorumError as err:
         raise StoppedMidway(
             err.message,

@@ -1,12 +1,13 @@
-"""Recover several clusters of the same hosts, such as Kubespray's etcd and etcd-events.
+"""Several clusters of the same hosts, such as Kubespray's etcd and etcd-events.
 
 kubelet and the API servers belong to the hosts, not to one of the clusters: they are stopped once for all of them, and come
 back when the last one serves.
 """
 
+import contextlib
 from collections.abc import Callable, Iterator, Sequence
 
-from requorum.errors import Refused, RequorumError
+from requorum.errors import Refused, RequorumError, StoppedMidway
 from requorum.operations import plan as plans
 from requorum.operations import recover
 from requorum.operations.hosts import World
@@ -66,3 +67,25 @@ def recover_all(
         ]
         err.hint = "; ".join(filter(None, [err.hint, *ways]))
         raise
+
+
+@contextlib.contextmanager
+def turn_of(world: World, worlds: Sequence[World], done: Sequence[str] = ()) -> Iterator[None]:
+    """Let an error say which of several clusters it is about. ``done`` says what the turns before have changed: after any, the
+    command has stopped midway."""
+    try:
+        yield
+    except (RequorumError, KeyboardInterrupt) as raised:
+        if len(worlds) == 1 or not (done or isinstance(raised, RequorumError)):
+            raise
+        err = raised if isinstance(raised, RequorumError) else RequorumError("interrupted")
+        name, called = world.inventory.cluster, world.inventory.called
+        alone = f"--cluster {called}" if called else "no --cluster"
+        err.message = f"{name}: {err.message}"
+        err.hint = "; ".join(
+            filter(None, [err.hint, f"for {name} alone: {alone}; for what is left of all: --cluster all"])
+        )
+        if not done:
+            raise
+        changed = "; ".join([*done, *([f"{name}: {err.changed}"] if err.changed else [])])
+        raise StoppedMidway(err.message, changed=changed, hint=err.hint) from raised

@@ -62,9 +62,23 @@ def running_beside(others: Mapping[str, Sequence[str]], power: Power) -> tuple[s
         raise Refused(
             "; ".join(told),
             changed="nothing was changed",
-            hint="shut them down one by one, the main cluster first, and add --poweroff to the last",
+            hint="--cluster all shuts them all down first",
         )
     return told
+
+
+def in_turn(plans: Sequence[Plan], passed_over: Sequence[str]) -> list[Plan]:
+    """The plans of clusters on the same hosts, in their order: only the last calls a host safe, or switches it off.
+    ``passed_over`` says of those without a plan why they have none; no host is safe then."""
+
+    def shared(plan: Plan) -> Power:
+        return replace(plan.power, shared=tuple(name for wave in waves(plan) for name in wave))
+
+    *before, last = plans
+    if passed_over:
+        warnings = (*last.warnings, *(f"not stopped: {why}" for why in passed_over))
+        last = replace(last, power=shared(last), warnings=warnings)
+    return [*(replace(plan, power=replace(shared(plan), poweroff=False)) for plan in before), last]
 
 
 def has_room(member: MemberEvidence) -> bool:

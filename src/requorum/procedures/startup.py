@@ -217,7 +217,7 @@ def _without_tools(plan: Plan) -> tuple[PlanMember, ...]:
 
 
 def _hosts(plan: Plan) -> tuple[PlanHost, ...]:
-    return tuple(host for host in plan.hosts if host.services or host.pods)
+    return tuple(host for host in plan.hosts if (host.services or host.pods) and not plan.power.etcd_only)
 
 
 STARTUP: make.Outline = [

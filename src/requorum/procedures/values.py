@@ -82,7 +82,8 @@ class Power:
     waited for, and then workloads. ``serial`` is that of the certificate that a shutdown writes, ``certificate``
     what a startup is held against. ``not_stopped`` are hosts or members of which something runs, or may, that a
     shutdown cannot stop; on the hosts in ``shared`` the etcd of another cluster runs on. ``cordoned`` are the nodes
-    that a startup owes their uncordoning, also where it passes over the certificate."""
+    that a startup owes their uncordoning, also where it passes over the certificate. ``etcd_only``: a startup leaves Kubernetes
+    alone, for the main cluster, on which that stands, is not back yet."""
 
     drain: float = 0.0
     hold: bool = False
@@ -97,6 +98,7 @@ class Power:
     not_stopped: tuple[str, ...] = ()
     shared: tuple[str, ...] = ()
     cordoned: tuple[str, ...] = ()
+    etcd_only: bool = False
     serial: int = 0
     certificate: PowerOff | None = None
 
