@@ -22,12 +22,12 @@ def power_cut(it: Scene) -> None:
     it.cut()
     it.say(
         "Every member stopped at once, and none came back. Do not restore anything yet: usually the disks are sound.",
-        "所有成员同时停止,没有一个起来。先不要恢复快照:磁盘通常是完好的。",
+        "所有成员同时停止，没有一个起来。先不要恢复快照：磁盘通常是完好的。",
     )
     it.type(LOOK)
     it.say(
         "The members are started on their own disks, the highest log first.",
-        "各成员用自己的磁盘启动,日志最新的先启动。",
+        "各成员用自己的磁盘启动，日志最新的先启动。",
     )
     it.type("recover")
 
@@ -39,10 +39,10 @@ def corrupt_wal(it: Scene) -> None:
         wreck.flip_entry(member, 50, Random(1))
     it.say(
         "No member starts, and each logs `walpb: crc mismatch`. Do not delete the WAL: it holds the newest writes.",
-        "没有成员能启动,日志里都是 `walpb: crc mismatch`。不要删除 WAL:最新的写入就在里面。",
+        "没有成员能启动，日志里都是 `walpb: crc mismatch`。不要删除 WAL：最新的写入就在里面。",
     )
     it.type(LOOK)
-    it.say("The logs can be read past the damage, to their ends.", "日志可以越过损坏处,一直读到末尾。")
+    it.say("The logs can be read past the damage, to their ends.", "日志可以越过损坏处，一直读到末尾。")
     it.type("recover")
 
 
@@ -55,7 +55,7 @@ def torn_db(it: Scene) -> None:
     it.type(LOOK)
     it.say(
         "Here the log goes back to its first entry, so no db is needed. An older cluster needs one sound db, or a backup.",
-        "这里的日志从第一条起都在,所以不需要 db。运行更久的集群需要一个完好的 db,或者一份备份。",
+        "这里的日志从第一条起都在，所以不需要 db。运行更久的集群需要一个完好的 db，或者一份备份。",
     )
     it.type("recover")
 
@@ -67,7 +67,7 @@ def one_member_broken(it: Scene) -> None:
     it.running += cluster.start(it.members[:2], it.etcd_dir)
     it.say(
         "One member does not start, and the others serve. A restore would throw away what they hold.",
-        "一个成员起不来,其余的仍在服务。此时恢复快照会丢掉它们手里的数据。",
+        "一个成员起不来，其余的仍在服务。此时恢复快照会丢掉它们手里的数据。",
     )
     it.type("survey")
     it.say("The new member gets its data from the leader.", "新成员从 leader 那里获得数据。")
@@ -79,11 +79,11 @@ def one_host_gone(it: Scene) -> None:
     it.cut()
     with (it.root / "inventory.yaml").open("a") as file:
         file.write("    address: 127.0.0.1\n    port: 1\n")
-    it.say("The cluster is down, and one host does not answer.", "集群已停止,并且有一台主机没有响应。")
+    it.say("The cluster is down, and one host does not answer.", "集群已停止，并且有一台主机没有响应。")
     it.type(LOOK)
     it.say(
         "Bring it back if you can. Otherwise make sure that it is off, and not just cut off from you. Then say so.",
-        "能把它救回来最好。否则先确认它确实已关机,而不只是你连不上,然后告诉 requorum。",
+        "能把它救回来最好。否则先确认它确实已关机，而不只是你连不上，然后告诉 requorum。",
     )
     it.type("recover --powered-off m3", 3)
 
@@ -97,12 +97,12 @@ def disk_full(it: Scene) -> None:
     run(["fallocate", "-l", str(shutil.disk_usage(folder).free), folder / "old-logs"])
     it.say(
         "The cluster is down, and on one host there is `no space left on device`.",
-        "集群已停止,其中一台主机报 `no space left on device`。",
+        "集群已停止，其中一台主机报 `no space left on device`。",
     )
     it.type(LOOK)
     it.say(
         "Make room, but never by deleting anything below `member/`. If you cannot, add `--without m2`.",
-        "腾出空间,但绝不要删除 `member/` 下的任何东西。实在腾不出来,就加上 `--without m2`。",
+        "腾出空间，但绝不要删除 `member/` 下的任何东西。实在腾不出来，就加上 `--without m2`。",
     )
     (folder / "old-logs").unlink()
     it.type("recover")
@@ -119,11 +119,11 @@ def nospace(it: Scene) -> None:
     it.say(
         "Writes failed with `mvcc: database space exceeded`, and now the cluster is down. The alarm outlives every restart. "
         "(While the cluster still runs, `requorum check` prints the commands that end it.)",
-        "写入报 `mvcc: database space exceeded`,随后集群停止。这个告警重启后依然存在。(如果集群还在运行,`requorum check` 会给出解除告警的命令。)",
+        "写入报 `mvcc: database space exceeded`，随后集群停止。这个告警重启后依然存在。（如果集群还在运行，`requorum check` 会给出解除告警的命令。）",
     )
     it.type(LOOK)
     it.say(
-        "The recovery makes room, disarms the alarm, and tries a write.", "恢复过程会腾出空间、解除告警,并试写一次。"
+        "The recovery makes room, disarms the alarm, and tries a write.", "恢复过程会腾出空间、解除告警，并试写一次。"
     )
     it.type("recover", 3)
 
@@ -138,12 +138,12 @@ def restored_wrongly(it: Scene) -> None:
     it.say(
         "Somebody ran `etcdutl snapshot restore` on every host without `--name` and `--initial-cluster`. Started like that, "
         "each would be a cluster of its own, and look healthy.",
-        "有人在每台主机上运行了 `etcdutl snapshot restore`,却没加 `--name` 和 `--initial-cluster`。这样启动后每台都会自成一个集群,而且看起来很健康。",
+        "有人在每台主机上运行了 `etcdutl snapshot restore`，却没加 `--name` 和 `--initial-cluster`。这样启动后每台都会自成一个集群，而且看起来很健康。",
     )
     it.type(LOOK)
     it.say(
         "If the data dirs from before that restore still exist, put them back first: they are newer. Else name one to keep.",
-        "如果那次恢复之前的数据目录还在,先把它们放回去:它们更新。否则指定要保留的那一份。",
+        "如果那次恢复之前的数据目录还在，先把它们放回去：它们更新。否则指定要保留的那一份。",
     )
     it.type("recover --source 'm1: bare db'", 3)
 
@@ -158,7 +158,7 @@ def addresses_changed(it: Scene) -> None:
     it.say(
         "The hosts have new addresses, and the members look for each other at the old ones, which are in their data. First put "
         "the new ones into each member's configuration and certificates.",
-        "主机换了地址,而成员仍按数据里记录的旧地址互相寻找。先把新地址写进每个成员的配置和证书。",
+        "主机换了地址，而成员仍按数据里记录的旧地址互相寻找。先把新地址写进每个成员的配置和证书。",
     )
     it.type(LOOK)
     it.say("The rebuilt cluster has the addresses of the configuration.", "重建后的集群使用配置里的地址。")
@@ -175,7 +175,7 @@ def copied_dir(it: Scene) -> None:
         "有人用一个成员的数据目录覆盖了另一个成员的。现在两台主机都自称是同一个成员。",
     )
     it.type(LOOK)
-    it.say("The others are started, and the copy is replaced.", "先启动其余成员,再替换那份拷贝。")
+    it.say("The others are started, and the copy is replaced.", "先启动其余成员，再替换那份拷贝。")
     it.type("recover", 3)
     it.type("member replace m3")
 
@@ -188,12 +188,12 @@ def only_a_backup(it: Scene) -> None:
         shutil.rmtree(member.data_dir)
     it.say(
         "Every data dir is gone. Is a disk just not mounted? Look at that first.",
-        "所有数据目录都没了。会不会只是磁盘没挂载?先确认这一点。",
+        "所有数据目录都没了。会不会只是磁盘没挂载？先确认这一点。",
     )
     it.type(LOOK)
     it.say(
         "All that was written after the backup is lost, and nothing is left that tells how much.",
-        "备份之后写入的内容全部丢失,而且已经无从知道丢了多少。",
+        "备份之后写入的内容全部丢失，而且已经无从知道丢了多少。",
     )
     it.type("recover --snapshot backup.db", 3)
 
@@ -205,7 +205,7 @@ DISASTERS: dict[str, tuple[Callable[[Scene], None], Both]] = {
     "one-member-broken": (one_member_broken, ("One member is broken", "一个成员损坏")),
     "one-host-gone": (one_host_gone, ("One host is gone", "一台主机没了")),
     "disk-full": (disk_full, ("A disk is full", "磁盘已满")),
-    "nospace": (nospace, ("NOSPACE: the quota is used up", "NOSPACE:配额用尽")),
+    "nospace": (nospace, ("NOSPACE: the quota is used up", "NOSPACE：配额用尽")),
     "restored-wrongly": (restored_wrongly, ("Restored wrongly", "快照恢复方式有误")),
     "addresses-changed": (addresses_changed, ("The addresses changed", "地址变了")),
     "copied-dir": (copied_dir, ("A data dir was copied", "数据目录被拷贝")),
@@ -217,8 +217,8 @@ _HOW = (
         "`--hosts A,B,C`, and leave `--yes --confirm` out: you are asked then. [Other disasters](README.md)"
     ),
     (
-        "以上是在三个真实 etcd 进程上的一次运行,省略了进度输出。用 `-i INVENTORY` 或 `--hosts A,B,C` 指定你自己的主机,"
-        "并去掉 `--yes --confirm`:这样它会先征求你的同意。[其他故障](README.zh-CN.md)"
+        "以上是在三个真实 etcd 进程上的一次运行，省略了进度输出。用 `-i INVENTORY` 或 `--hosts A,B,C` 指定你自己的主机，"
+        "并去掉 `--yes --confirm`：这样它会先征求你的同意。[其他故障](README.zh-CN.md)"
     ),
 )
 

@@ -18,7 +18,7 @@ KINDS: dict[type[errors.RequorumError], tuple[str, Both, Both]] = {
                 "Nothing was changed. Mend what the message names, and type the command again. In the middle of a run the same "
                 "message ends with exit code 7, and says how to go on."
             ),
-            "没有任何改动。修好消息指出的问题,再输入一次命令。如果发生在一次运行的中途,同样的消息会以退出码 7 结束,并说明如何继续。",
+            "没有任何改动。修好消息指出的问题，再输入一次命令。如果发生在一次运行的中途，同样的消息会以退出码 7 结束，并说明如何继续。",
         ),
     ),
     errors.UsageError: (
@@ -31,7 +31,7 @@ KINDS: dict[type[errors.RequorumError], tuple[str, Both, Both]] = {
         ("Refused", "已拒绝"),
         (
             "Going on could lose data. Do not work around it by hand: the hint says what makes it safe.",
-            "继续下去可能丢失数据。不要手工绕过:提示(hint)说明了怎样做才安全。",
+            "继续下去可能丢失数据。不要手工绕过：提示（hint）说明了怎样做才安全。",
         ),
     ),
     errors.Unreachable: (
@@ -55,18 +55,18 @@ KINDS: dict[type[errors.RequorumError], tuple[str, Both, Both]] = {
         ("Stopped midway", "中途停止"),
         (
             "The old data is kept. `requorum resume RUN` goes on, `requorum rollback RUN` puts everything back.",
-            "旧数据仍然保留。`requorum resume RUN` 继续,`requorum rollback RUN` 恢复原状。",
+            "旧数据仍然保留。`requorum resume RUN` 继续，`requorum rollback RUN` 恢复原状。",
         ),
     ),
     errors.Locked: (
         "locked",
         ("Locked by another run", "被另一次运行锁定"),
-        ("Ask whoever the message names before you take the lock.", "接管锁之前,先问问消息里提到的那个人。"),
+        ("Ask whoever the message names before you take the lock.", "接管锁之前，先问问消息里提到的那个人。"),
     ),
 }
 _HOW = (
     "Search this page for a few words of your message. `…` stands for what is filled in.",
-    "用消息里的几个词在本页搜索。消息保持程序输出的英文原样;`…` 代表运行时填入的内容。",
+    "用消息里的几个词在本页搜索。消息保持程序输出的英文原样；`…` 代表运行时填入的内容。",
 )
 
 
