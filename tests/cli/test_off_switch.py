@@ -178,11 +178,28 @@ def test_a_disk_changes_while_it_is_off(said: str, requorum: Requorum, live: Clu
     CHANGES[said](live)
     output = refused(requorum, live)
     assert f"m1: {said}" in output
-    assert "requorum recover" in output
+    assert ("requorum recover" in output, "mixed up" in output) == (True, False)
     child = requorum.start("recover", "-i", live.inventory, *live.yes)
     _, err = child.communicate(timeout=300)
     assert child.returncode in (0, 3), err
     put(live.members[1], "/after")
+
+
+@IN_TURN
+def test_two_disks_are_mixed_up(requorum: Requorum, live: Cluster, tmp_path: Path) -> None:
+    """Nothing needs a rebuild, and the hint says so."""
+
+    def swap() -> None:
+        live.data.rename(tmp_path / "in hand")
+        live.members[1].data_dir.rename(live.data)
+        (tmp_path / "in hand").rename(live.members[1].data_dir)
+
+    do(requorum, live, "shutdown")
+    swap()
+    assert "hint: disks are mixed up (m1 has m2's, m2 has m1's): put each back" in refused(requorum, live)
+    assert "there is no power-off certificate" not in refused(requorum, live, "--force")
+    swap()
+    assert do(requorum, live, "startup")["as_certified"]
 
 
 @IN_TURN

@@ -48,6 +48,6 @@ def test_a_certificate_starts_no_disk_that_holds_less(certificate: PowerOff) -> 
     survey = evidence.survey(*(replace(evidence.sound(n), power_off=certificate, clock=1.0) for n in evidence.THREE))
     survey = poweroff.vouched(survey)
     startup.wrong_clocks(survey)
-    decision = startup.decide(survey, decide(survey), interrupted=True)
+    decision = startup.decide(survey, decide(survey), interrupted=True, forced=False)
     if any((disk := certificate.disk(one.name)) and (disk.term, disk.index) > (2, 100) for one in survey.members):
         assert decision.way == "refuse"

@@ -44,9 +44,8 @@ class NotStarted(Refused):
     def __init__(self, why: str, judged: SurveyAndVerdict, called: str) -> None:
         forced = "; if that was done on purpose: requorum startup --force passes over the certificate"
         hint = "requorum survey --verify says what to type, and what would be lost; after that, requorum startup does the rest"
-        super().__init__(
-            why, changed=UNCHANGED, hint=hint + (forced if poweroff.in_force(judged.survey.members) else "")
-        )
+        hint += forced if poweroff.in_force(judged.survey.members) else ""
+        super().__init__(why, changed=UNCHANGED, hint=poweroff.mixed_up(judged.survey) or hint)
         self.judged, self.called = judged, called
 
 
@@ -163,7 +162,7 @@ def _judge(
     before = earlier.look(survey, world.connections, take_over=take_over)
     judged = surveys.judged(poweroff.ignored(survey) if wanted.force else survey)
     clocks, notes = _clocks(world, survey, force=wanted.force)
-    decision = procedure.decide(judged.survey, judged.verdict, interrupted=before.interrupted or wanted.force)
+    decision = procedure.decide(judged.survey, judged.verdict, interrupted=before.interrupted, forced=wanted.force)
     if decision.way == "refuse":
         raise NotStarted(decision.why, judged, world.inventory.called)
     if decision.way == "start":

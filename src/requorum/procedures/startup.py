@@ -30,8 +30,9 @@ class Decision:
     left: tuple[tuple[str, str], ...] = ()
 
 
-def decide(survey: Survey, verdict: Verdict, *, interrupted: bool) -> Decision:
-    """``interrupted``: a shutdown or a startup has not come to its end, so it was no disaster that stopped the members."""
+def decide(survey: Survey, verdict: Verdict, *, interrupted: bool, forced: bool) -> Decision:
+    """``interrupted``: a shutdown or a startup has not come to its end, so it was no disaster that stopped the members.
+    ``forced``: the operator says so, and the survey was stripped of its certificate."""
     certificate, living = poweroff.in_force(survey.members), gates.living(survey)
     changed = {
         one.name: why for one in survey.members if certificate and (why := poweroff.contradiction(one, certificate))
@@ -65,11 +66,13 @@ def decide(survey: Survey, verdict: Verdict, *, interrupted: bool) -> Decision:
                 f"{which} as the shutdown of {poweroff.when(certificate)} left {'them' if verdict.unsurveyed else 'it'}"
             )
             return Decision(way="start", why=why, start=everybody)
-    if plain and whole and interrupted:
+    if plain and whole and (interrupted or forced):
         return Decision(way="start", why="the disks can start as they are", start=everybody)
     lacking = (
         "the power-off certificate does not cover the disks as they are"
         if certificate
+        else "no power-off certificate counts under --force"
+        if forced
         else "there is no power-off certificate"
     )
     if as_is:

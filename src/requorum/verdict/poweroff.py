@@ -127,6 +127,21 @@ def _damage(log: LogEvidence, db: DbEvidence) -> str:
     return ""
 
 
+def mixed_up(survey: Survey) -> str:
+    """What to do where members have each other's disks, as after a move, and none of those is missing; else empty."""
+    certificate = in_force(survey.members)
+    owners = {disk.member_id: disk.member for disk in certificate.disks} if certificate else {}
+    has = {
+        one.name: owner
+        for one in survey.members
+        if isinstance(one.log, LogEvidence) and (owner := owners.get(one.log.member_id, one.name)) != one.name
+    }
+    if not has or sorted(has) != sorted(has.values()):
+        return ""
+    told = ", ".join(f"{name} has {owner}'s" for name, owner in has.items())
+    return f"disks are mixed up ({told}): put each back, and try requorum startup first"
+
+
 def cordoned(survey: Survey) -> tuple[str, ...]:
     """The nodes that a shutdown has cordoned, where no startup has followed."""
     last = newest(survey.members)
@@ -154,6 +169,8 @@ def findings(survey: Survey) -> Iterator[Finding]:
                 if isinstance(member.live, LiveEvidence):
                     text += "; if that was done on purpose, requorum startup --force accepts it"
                 yield Finding(level="danger", subject=member.name, text=text)
+        if text := mixed_up(survey):
+            yield Finding(level="warning", subject="cluster", text=text)
         if vouched(survey) != survey:
             text = (
                 "a log file is cut, yet every disk holds just what the shutdown certified: try requorum startup first"
