@@ -301,15 +301,15 @@ def test_tools(host: Connection, etcd_dir: Path) -> None:
 
 
 @pytest.fixture
-def holder(folder: Path) -> Iterator[Callable[[str], "subprocess.Popen[bytes]"]]:
-    """``holder(mode)``: a process called etcd that has a file of the folder open."""
+def holder(folder: Path) -> Iterator[Callable[..., "subprocess.Popen[bytes]"]]:
+    """``holder(mode, then)``: a process called etcd that has a ``file`` of the folder open, and has run some Python."""
     made: list[subprocess.Popen[bytes]] = []
     program = folder.parent / "etcd"
     program.symlink_to(sys.executable)
 
-    def start(how: str) -> "subprocess.Popen[bytes]":
+    def start(how: str, then: str = "pass") -> "subprocess.Popen[bytes]":
         (folder / "db").touch()
-        code = f"file = open({str(folder / 'db')!r}, {how!r}); print('open', flush=True); import time; time.sleep(50)"
+        code = f"file = open({str(folder / 'db')!r}, {how!r}); {then}; print('open', flush=True); import time; time.sleep(50)"
         child = subprocess.Popen([program, "-I", "-S", "-c", code], stdout=subprocess.PIPE)
         made.append(child)
         assert child.stdout is not None
@@ -324,7 +324,7 @@ def holder(folder: Path) -> Iterator[Callable[[str], "subprocess.Popen[bytes]"]]
         process.stdout.close()
 
 
-def test_holders(host: Connection, folder: Path, holder: Callable[[str], "subprocess.Popen[bytes]"]) -> None:
+def test_holders(host: Connection, folder: Path, holder: Callable[..., "subprocess.Popen[bytes]"]) -> None:
     """Who writes to a folder's files is seen, who only reads them is not; an etcd is stopped, and its end waited for."""
     assert host.call(processes.holders_of, [folder]) == ()
     holder("rb")
@@ -336,7 +336,16 @@ def test_holders(host: Connection, folder: Path, holder: Callable[[str], "subpro
     assert child.wait(5) == -signal.SIGTERM
 
 
-def test_threads(host: Connection, folder: Path, holder: Callable[[str], "subprocess.Popen[bytes]"]) -> None:
+def test_an_etcd_outlives_its_files(
+    host: Connection, folder: Path, holder: Callable[..., "subprocess.Popen[bytes]"]
+) -> None:
+    """It keeps its ports meanwhile, and would be taken for the one that is started next."""
+    child = holder("r+b", "import signal; signal.signal(signal.SIGTERM, lambda *_: file.close())")
+    assert host.call(processes.stop_holders, [folder], 1.0) == (child.pid,)
+    assert child.wait(5) == -signal.SIGKILL
+
+
+def test_threads(host: Connection, folder: Path, holder: Callable[..., "subprocess.Popen[bytes]"]) -> None:
     """Whether a process on a folder's files was stopped is seen."""
     child = holder("r+b")
     child.send_signal(signal.SIGSTOP)

@@ -93,8 +93,10 @@ def threads_on(folders: Sequence[Path]) -> tuple[Thread, ...]:
 @part
 def threads_of(pid: int) -> tuple[Thread, ...]:
     """The threads of a process; none of one that has ended."""
-    threads = []
-    for path in Path(f"/proc/{pid}/task").glob("*/status"):
+    threads, paths = [], []
+    with contextlib.suppress(OSError):
+        paths = list(Path(f"/proc/{pid}/task").glob("*/status"))
+    for path in paths:
         with contextlib.suppress(OSError):
             says = dict(line.split(":", 1) for line in path.read_text().splitlines() if ":" in line)
             waits = int(says.get("voluntary_ctxt_switches", 0))
@@ -217,13 +219,15 @@ def stop_holders(folders: Sequence[Path], grace: float = STOP_SECONDS / 2) -> tu
 
     Raises RequorumError when what holds them is no etcd, cannot be seen, or does not end.
     """
-    stopped: list[int] = []
     deadline = time.monotonic() + STOP_SECONDS
     signalled: dict[int, float] = {}
+    ending: set[int] = set()
     while True:
         running = holders_of(list(folders))
-        if not running:
-            return tuple(stopped)
+        # etcd closes its files a second before its ports, and behind a fence its command line no longer leads to them.
+        ending = {pid for pid in ending if any(thread.state not in "ZX" for thread in threads_of(pid))}
+        if not running and not ending:
+            return tuple(signalled)
         for holder in running:
             if not holder.command:
                 continue  # it ended between two looks
@@ -233,15 +237,16 @@ def stop_holders(folders: Sequence[Path], grace: float = STOP_SECONDS / 2) -> tu
                     f"{holder.command!r} (pid {holder.pid or 'unknown'}) has the member's files open, and it is no etcd",
                     hint="find out what it is and stop it, then type the command again",
                 )
-            since = signalled.setdefault(holder.pid, time.monotonic())
-            if since + grace < time.monotonic():
-                signal_to(holder.pid, signal.SIGKILL)
-            elif holder.pid not in stopped:
-                stopped.append(holder.pid)
-                signal_to(holder.pid, signal.SIGTERM)
+            ending.add(holder.pid)
+        for pid in sorted(ending):
+            if pid not in signalled:
+                signalled[pid] = time.monotonic()
+                signal_to(pid, signal.SIGTERM)
+            elif signalled[pid] + grace < time.monotonic():
+                signal_to(pid, signal.SIGKILL)
         if time.monotonic() > deadline:
             raise RequorumError(
-                f"etcd (pid {running[0].pid}) does not end within {STOP_SECONDS:.0f} s",
+                f"etcd (pid {min(ending) if ending else running[0].pid}) does not end within {STOP_SECONDS:.0f} s",
                 hint="no signal ends what waits for a disk: look at that host's disk (dmesg), or power the host off",
             )
         time.sleep(0.05)
