@@ -14,7 +14,7 @@ from typing import Any
 import pytest
 
 from lab import etcds
-from requorum.etcdfiles.mvcc import verify
+from requorum.etcdfiles.mvcc import dbfile, verify
 from requorum.etcdfiles.wal import waldir
 from requorum.hosts import processes
 from requorum.rehearsal import audit, cluster, damage
@@ -330,6 +330,27 @@ def test_nobody_typed_startup(requorum: Requorum, live: Cluster) -> None:
     do(requorum, live, "shutdown", "--hold")
     assert "has shut the cluster down since" in do(requorum, live, "rollback", old, code=4)
     assert do(requorum, live, "startup")["as_certified"]
+
+
+@IN_TURN
+def test_a_member_serves_on_a_damaged_log(requorum: Requorum, live: Cluster) -> None:
+    """Once stopped it would never start. It is replaced first, and not stopped for that unasked."""
+    wait_until(lambda: dbfile.read_facts(str(live.db)).revision > 10, "its db has the writes")
+    clusters.spoil_log(live.first)
+    for said in (do(requorum, live, "shutdown", code=4), requorum("check", "-i", live.inventory, code=3).out):
+        assert "m1: it runs, but would not start again" in said
+        assert "requorum member replace m1" in said
+    code, screen = dialogue(requorum, ("member", "replace", "m1", "-i", live.inventory), ("to go on:", ""))
+    assert (code, len(running(live))) == (4, 3), screen
+    do(requorum, live, "member", "replace", "m1")
+    assert not do(requorum, live, "shutdown")["certificate"]["doubts"]
+
+
+@IN_TURN
+def test_a_peer_url_is_stale(requorum: Requorum, live: Cluster) -> None:
+    """The connections that stand hide it, until they end."""
+    change_members(live, live.first, "updated", "update", id_of(live.members[2]), "--peer-urls=http://127.0.0.1:1")
+    assert "would look for m3 at http://127.0.0.1:1" in do(requorum, live, "shutdown", code=4)
 
 
 @IN_TURN

@@ -93,7 +93,7 @@ class Operator:
             )
 
     def gate_outage(self, plan: Plan) -> None:
-        """Go on only with consent to what a recovery stops first; a replacement stops nothing that serves."""
+        """Go on only with consent to what a recovery stops first; a replacement asks by itself where it stops what serves."""
         if not self.yes and plan.kind != "replace member" and not self.agree(outage.announcement(plan), plan.cluster):
             raise Refused("not confirmed", changed="nothing was changed")
 

@@ -8,7 +8,16 @@ from requorum.procedures import ahead, gates
 from requorum.procedures.make import Outline, bring, new_plan, planned_member, with_images, with_phases
 from requorum.procedures.values import Plan, PlanMember
 from requorum.survey.compared import not_compared
-from requorum.survey.evidence import DbEvidence, LiveEvidence, MemberConfig, MemberEvidence, Peer, Survey, Unknown
+from requorum.survey.evidence import (
+    DbEvidence,
+    LiveEvidence,
+    LogEvidence,
+    MemberConfig,
+    MemberEvidence,
+    Peer,
+    Survey,
+    Unknown,
+)
 from requorum.verdict import around, hazards
 from requorum.verdict.findings import KEEP_A_COPY
 from requorum.verdict.values import Verdict
@@ -159,6 +168,14 @@ def serves(member: MemberEvidence) -> bool:
     return isinstance(member.live, LiveEvidence) and bool(member.live.leader) and not member.live.learner
 
 
+def would_not_restart(member: MemberEvidence) -> str:
+    """Why a member that runs would not start again; else empty. etcd reads its log only when it starts, so it serves on over
+    damage there. Its db changes while it is read, and is not judged."""
+    log = member.log
+    runs = isinstance(member.live, LiveEvidence)
+    return log.refusals[0] if runs and isinstance(log, LogEvidence) and log.faults and log.refusals else ""
+
+
 def _listed(live: Sequence[MemberEvidence]) -> tuple[Peer, ...]:
     for member in live:
         if isinstance(member.live, LiveEvidence) and member.live.members:
@@ -241,7 +258,7 @@ def _gate(
             hint="let it be promoted, or remove it, first",
         )
     here = next((member for member in survey.members if member.name == name), None)
-    if here is not None and serves(here) and not _is_corrupt(survey, here, listed):
+    if here is not None and serves(here) and not (would_not_restart(here) or _is_corrupt(survey, here, listed)):
         raise Refused(f"{name} serves and has a leader: there is nothing to replace", hint=_NEVER)
     if not target.reachable or isinstance(target.config, Unknown) or isinstance(target.place, Unknown):
         why = next((part.unknown for part in (target.config, target.place) if isinstance(part, Unknown)), "unreachable")

@@ -6,12 +6,13 @@ from dataclasses import replace
 
 from requorum.errors import Refused
 from requorum.procedures import make
-from requorum.procedures.replace import serves
+from requorum.procedures.replace import serves, would_not_restart
 from requorum.procedures.values import Plan, PlanHost, PlanMember, Power
 from requorum.survey.evidence import Certificate, LiveEvidence, LogEvidence, MemberEvidence, Place, Survey, Unknown
 from requorum.survey.poweroff_values import PowerOff
 from requorum.verdict import poweroff, values
 from requorum.verdict.findings import EXPIRES_SOON_DAYS
+from requorum.verdict.identity import identities
 from requorum.verdict.values import Verdict
 from requorum.verdict.witnesses import runs_now
 
@@ -42,9 +43,23 @@ def objections(survey: Survey, verdict: Verdict, powered_off: Collection[str]) -
     for member in survey.members:
         if member.reachable and not understood(member):
             yield f"how {member.name} runs is not understood: its etcd is not stopped"
+        if text := restart_fails(member, survey):
+            yield f"{member.name}: {text}"
         if not has_room(member):
             yield f"{member.host} has no room for a snapshot beside {member.data_dir}, with {SPARE_BYTES >> 20} MiB to spare"
+    for name, urls in identities(survey).moved.items():
+        yield f"the others would look for {name} at {', '.join(urls)}, and its configuration has another peer URL"
     yield from (f"{finding.subject}: {finding.text}" for finding in verdict.findings if finding.level == "danger")
+
+
+def restart_fails(member: MemberEvidence, survey: Survey) -> str:
+    """What to do about a member that runs, and would not start again; else empty."""
+    if not (why := would_not_restart(member)):
+        return ""
+    way = f"requorum member replace {member.name}"
+    if len(survey.members) < 3:  # the others are no quorum without it
+        way = "requorum shutdown --force saves a snapshot and stops it, requorum recover rebuilds it"
+    return f"it runs, but would not start again ({why}): {way}"
 
 
 def running_beside(others: Mapping[str, Sequence[str]], power: Power) -> tuple[str, ...]:
@@ -101,7 +116,10 @@ def soon(now: float) -> float:
 
 
 def under_way(survey: Survey) -> Iterator[str]:
-    """What of etcd's a shutdown would interrupt."""
+    """What of etcd's a shutdown would interrupt, or put in force."""
+    for member in survey.members:
+        if isinstance(member.live, LiveEvidence) and member.live.next_at:
+            yield f"{member.name}'s configuration has changed since its start: it comes back at {member.live.next_at}"
     answers = [member.live for member in survey.members if isinstance(member.live, LiveEvidence)]
     peers = {peer for live in answers for peer in live.members}
     if joining := sorted({peer.name or f"{peer.id:x}" for peer in peers if peer.learner or not peer.name}):

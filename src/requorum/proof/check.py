@@ -6,6 +6,7 @@ from typing import Literal
 
 from requorum.etcd import versions
 from requorum.inventory.inventory import Accepted
+from requorum.procedures import shutdown
 from requorum.proof import advice, standing
 from requorum.proof.prove import Proof, Row
 from requorum.survey.evidence import Binaries, LiveEvidence, MemberConfig, MemberEvidence, Place, Survey, Unknown
@@ -126,6 +127,8 @@ def _member(member: MemberEvidence, survey: Survey) -> list[Finding]:
     def say(name: str, text: str) -> None:
         out.append(Finding(level="warning", subject=member.name, text=text, name=name))
 
+    if text := shutdown.restart_fails(member, survey):
+        say("", text)
     config, place = member.config, member.place
     if isinstance(config, MemberConfig):
         db = getattr(member.db, "file_size", 0)
