@@ -284,11 +284,11 @@ class TestWhatGoesWrong:
         assert not first["certificate"]["doubts"] + last["certificate"]["doubts"]
         world.lab.cut(*(host.name for host in world.lab.machines))
         world.lab.boot()
-        folder = world.disk("node1").data_dir / "member"
-        folder.rename(world.folder / "away")
+        folder, away = world.disk("node1").data_dir / "member", world.lab.host("node1").root / "away"
+        folder.rename(away)
         assert "etcd1: its log is gone" in world.requorum("startup", *both, codes=(REFUSED,)).err
         assert not active(world, "etcd-events"), "all are judged before one starts"
-        (world.folder / "away").rename(folder)
+        away.rename(folder)
         back = each(world, "startup", *both)
         assert [(one["cluster"], one["as_certified"]) for one in back] == [(name, True) for name in names[::-1]]
         assert (active(world, "etcd-events"), cordoned(world)) == ([*world.disks], [])
