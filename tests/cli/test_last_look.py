@@ -1,6 +1,7 @@
 """The last look at the disks decides, and nothing that lives is stopped: real members, real damage, real exit codes."""
 
 import json
+import os
 import shutil
 import subprocess
 from pathlib import Path
@@ -400,6 +401,25 @@ class TestTheRecordsOfEveryDisk:
         assert audited.agree == (others[1].name,)
         (text,) = audited.differ
         assert text.startswith(f"{lowest.name}'s db: the records of revisions ")
+
+    def test_what_was_read_ahead(self, three: Cluster) -> None:
+        """It is read again only where it was written to since, or the built db ends at a revision that nobody foresaw."""
+        built, same, other = (
+            audit.Db(name=member.name, host=Here(), path=str(member.data_dir / DB))
+            for member in sorted(
+                three.members, key=lambda member: -dbfile.read_facts(str(member.data_dir / DB)).revision
+            )
+        )
+        revision = dbfile.read_facts(built.path).revision
+        sound, unforeseen = (audit.read_ahead([same, other], at) for at in (revision, revision + 1))
+        before = Path(other.path).stat()
+        damage.value_flipped(Path(other.path).parents[2], Random(3))
+        assert audit.audit(built, [same, other], ahead=sound).agree == (same.name,)
+        os.utime(other.path, ns=(before.st_atime_ns, before.st_mtime_ns))
+        assert audit.audit(built, [same, other], ahead=sound).agree == (same.name, other.name)
+        for ahead in (unforeseen, audit.read_ahead([same, other], revision), audit.read_ahead([same], revision)):
+            audited = audit.audit(built, [same, other], ahead=ahead)
+            assert (audited.agree, len(audited.differ)) == ((same.name,), 1)
 
     def test_a_compaction_explains_it(self, one: Cluster) -> None:
         """A db that was compacted holds less than an older one, and the same: before, at, and behind the compaction."""

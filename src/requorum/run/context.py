@@ -19,6 +19,7 @@ from requorum.run import hanging
 from requorum.run.journal import Journal
 from requorum.survey import at_hand
 from requorum.verdict.values import Source
+from requorum.workbench.audit import Ahead
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -31,7 +32,7 @@ class Context:
     ``programs`` are etcd's programs on this machine: members here run with them, and hosts that lack etcd's programs are
     brought them. ``behind`` are runs that follow this one at once, and bring back what both have stopped. ``waiting``: since when
     threads of etcd wait for their disk (:mod:`requorum.run.hanging`). ``deadline``: when a shutdown must have stopped etcd, on
-    the monotonic clock.
+    the monotonic clock. ``read_ahead``: what was read of the members' dbs while the source was built.
     """
 
     journal: Journal
@@ -47,6 +48,7 @@ class Context:
     deadline: float = math.inf
     behind: tuple[str, ...] = ()
     saving: "list[Future[None]]" = field(default_factory=list)
+    read_ahead: list[Ahead] = field(default_factory=list)
     waiting: dict[str, float] = field(default_factory=dict)
     interrupted: Callable[[], bool] = lambda: False
     caught_up: Callable[[str, int, int], None] = lambda _who, _applied, _of: None

@@ -7,13 +7,14 @@ what lives at that compaction must be the same, and all that was written since.
 
 import itertools
 import secrets
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 
 from requorum.errors import RequorumError
 from requorum.etcdfiles.faults import EtcdFileError
 from requorum.etcdfiles.mvcc import dbfile
 from requorum.etcdfiles.mvcc.digests import Digests, marks_for
+from requorum.hosts import programs
 from requorum.hosts.connection import Connection
 from requorum.hosts.everywhere import at_once
 from requorum.workbench import bench
@@ -41,31 +42,54 @@ class Audit:
     untold: tuple[str, ...]
 
 
-def audit(built: Db, members: Sequence[Db], inside: Sequence[Db] = ()) -> Audit:
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Ahead:
+    """Members' dbs that were read before there was a built one: under which ``key``, at which ``marks``, and what came of each,
+    by its name and the stamp that its file had before."""
+
+    key: str
+    marks: tuple[int, ...]
+    read: Mapping[tuple[str, object], Digests]
+
+
+def read_ahead(members: Sequence[Db], revision: int) -> Ahead | None:
+    """Read the dbs of fenced members for the :func:`audit` of one that is being built, and is to come to a revision. What
+    cannot be read is passed over: the audit tries again, and says why."""
+    able, key = [db for db in members if not db.host.bare], secrets.token_hex(32)
+    try:
+        marks, stamped = _marks(able, revision), at_once(_stamped, able)
+    except (RequorumError, OSError):
+        return None
+    read = zip(stamped, at_once(_reader(key, marks), able), strict=True)
+    return Ahead(key=key, marks=marks, read={db: digests for db, digests in read if isinstance(digests, Digests)})
+
+
+def _stamped(db: Db) -> tuple[str, object]:
+    return db.name, db.host.call(programs.stamp_of, db.path)
+
+
+def audit(built: Db, members: Sequence[Db], inside: Sequence[Db] = (), ahead: Ahead | None = None) -> Audit:
     """Compare a built db with those of the members; raises RequorumError only when what was built cannot be read.
 
-    Of those ``inside`` all is known to be in it.
+    Of those ``inside`` all is known to be in it. What was read ``ahead`` is not read again, unless it was written to since, or
+    the built db ends or is compacted at a revision that nobody foresaw.
     """
     others = [db for db in members if db not in inside]
     untold = [f"{db.name}: there is no Python on its host" for db in others if db.host.bare]
     able = [db for db in others if not db.host.bare]
     if not able:
         return Audit(agree=tuple(db.name for db in inside), differ=(), untold=tuple(untold))
-    key = secrets.token_hex(32)
-    try:
-        facts = [built.host.call(dbfile.read_facts, built.path)]
-        for db in able:
-            facts.append(db.host.call(dbfile.read_facts, db.path))
-    except EtcdFileError as err:
-        raise RequorumError(f"a db cannot be read any more: {err}") from err
-    compacted = [max(fact.compact_revision, 0) for fact in facts]
-    marks = marks_for([fact.revision for fact in facts], [0, *compacted], BLOCKS)
-    read = at_once(_reader(key, marks), [built, *able])
-    whole = read[0]
+    marks = _marks([built, *able])
+    if ahead is None or ahead.marks != marks:
+        ahead = Ahead(key=secrets.token_hex(32), marks=marks, read={})
+    known, read = ahead.read, _reader(ahead.key, marks)
+    whole, *theirs = at_once(
+        lambda db: read(db) if db is built else known.get(_stamped(db)) or read(db), [built, *able]
+    )
     if isinstance(whole, str):
         raise RequorumError(f"what was built cannot be read: {whole}")
     agree, differ = [db.name for db in inside], []
-    for db, digests in zip(able, read[1:], strict=True):
+    for db, digests in zip(able, theirs, strict=True):
         if isinstance(digests, str):
             untold.append(f"{db.name}: {digests}")
         elif max(whole.compacted, digests.compacted) > min(whole.revision, digests.revision):
@@ -75,6 +99,16 @@ def audit(built: Db, members: Sequence[Db], inside: Sequence[Db] = ()) -> Audit:
         else:
             agree.append(db.name)
     return Audit(agree=tuple(agree), differ=tuple(differ), untold=tuple(untold))
+
+
+def _marks(dbs: Sequence[Db], *revisions: int) -> tuple[int, ...]:
+    """At which revisions some dbs are compared, with each other and with those that end at ``revisions``."""
+    try:
+        facts = at_once(lambda db: db.host.call(dbfile.read_facts, db.path), dbs)
+    except EtcdFileError as err:
+        raise RequorumError(f"a db cannot be read any more: {err}") from err
+    compacted = [max(fact.compact_revision, 0) for fact in facts]
+    return marks_for([*revisions, *(fact.revision for fact in facts)], [0, *compacted], BLOCKS)
 
 
 def _reader(key: str, marks: tuple[int, ...]) -> Callable[[Db], Digests | str]:

@@ -12,7 +12,7 @@ from typing import Dict, Iterator, List, Sequence, Tuple
 from requorum.etcdfiles.bolt import bbolt
 from requorum.etcdfiles.bolt.bbolt import BadPage, Bolt, Bucket
 from requorum.etcdfiles.faults import EtcdFileError
-from requorum.etcdfiles.messages import decode_key_value, scan_key_value
+from requorum.etcdfiles.messages import decode_key_value
 from requorum.etcdfiles.mvcc import dbfile
 from requorum.etcdfiles.protowire import WireError
 
@@ -20,6 +20,7 @@ _MASK = (1 << 128) - 1
 _SIZE = 16
 _BLOCK = 64
 """Of sha256, in bytes: the key fills the first one, which is hashed once."""
+_KEY_FIELD, _LONG = 0x0A, 0x80
 _FEW_BITS = (1 << 56) - 1
 """What stands for a key here has so many: millions of keys live, and a larger number takes more than 32 bytes."""
 
@@ -69,14 +70,8 @@ def digests_of(path: str, key: str, marks: Sequence[int]) -> Digests:
                 digest = int.from_bytes(hasher.digest()[:_SIZE], "little")
                 written += digest
                 count += 1
-                scanned = scan_key_value(data, middle, end)
                 # Python's own hash: no client knows its seed either, and it never leaves this process.
-                of = (
-                    hash(
-                        data[scanned[0] : scanned[1]] if scanned is not None else decode_key_value(data[middle:end]).key
-                    )
-                    & _FEW_BITS
-                )
+                of = hash(_key_of(data, middle, end)) & _FEW_BITS
                 alive -= live.pop(of, 0)
                 if not tombstone:
                     live[of] = digest
@@ -94,6 +89,14 @@ def digests_of(path: str, key: str, marks: Sequence[int]) -> Digests:
         written=tuple(one[1] for one in out),
         count=tuple(one[2] for one in out),
     )
+
+
+def _key_of(data: bytes, start: int, end: int) -> bytes:
+    """The key of the KeyValue at ``data[start:end]``: etcd writes it first, and most have a length of one byte."""
+    size = data[start + 1] if start + 2 <= end and data[start] == _KEY_FIELD else _LONG
+    if size < _LONG and start + 2 + size <= end:
+        return data[start + 2 : start + 2 + size]
+    return decode_key_value(data[start:end]).key
 
 
 def _items(bolt: Bolt, bucket: Bucket) -> Iterator[Tuple[bytes, int, int, int]]:

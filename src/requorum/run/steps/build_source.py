@@ -1,11 +1,13 @@
 """Build the snapshot that every member is restored from, on the workbench, where the best source lies."""
 
 import shlex
+from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, replace
 from pathlib import Path
 from shlex import quote as q
 
 from requorum.errors import RequorumError
+from requorum.etcdfiles import datadir
 from requorum.hosts import files, transfer
 from requorum.hosts.connection import Connection, Here
 from requorum.procedures.values import Plan, PlanMember, work_of
@@ -15,7 +17,7 @@ from requorum.run.trial import BENCH
 from requorum.survey import merging
 from requorum.survey.evidence import Piece
 from requorum.verdict.fromsnapshots import WORKBENCH
-from requorum.workbench import bench
+from requorum.workbench import audit, bench
 from requorum.workbench.bench import Part
 from requorum.workbench.recipes import recipe_of
 
@@ -59,7 +61,7 @@ def by_hand(plan: Plan, member: PlanMember) -> tuple[str, ...]:
 
 def do(context: Context, member: PlanMember) -> BuiltSource:
     """Replay, open, save, compare with the prediction. It is read in full, and held against every db that counts, while it is
-    restored."""
+    restored; the other hosts, which have nothing to do until then, read their dbs for that meanwhile."""
     source, host = context.source, context.host(member)
     work = context.work(member)
     if source.member:
@@ -78,12 +80,34 @@ def do(context: Context, member: PlanMember) -> BuiltSource:
         digest = connection.call(files.sha256_of, Path(source.db))
         transfer.copy(connection, source.db, [(host, str(brought))], digest, context.moved)
         recipe = replace(recipe, db=str(brought))
-    try:
-        made = host.call(bench.build, recipe, work / "source.db", work / "bench", context.tools(member), in_full=False)
-    finally:
-        host.call(files.remove_made, brought)
-        host.call(files.remove_made, work / PIECES)
+    with ThreadPoolExecutor(max_workers=1) as pool:
+        reading = pool.submit(
+            audit.read_ahead, [db for db in witnesses(context) if db.host is not host], source.revision
+        )
+        try:
+            made = host.call(
+                bench.build, recipe, work / "source.db", work / "bench", context.tools(member), in_full=False
+            )
+        finally:
+            host.call(files.remove_made, brought)
+            host.call(files.remove_made, work / PIECES)
+    context.read_ahead[:] = filter(None, [reading.result()])
     return BuiltSource(path=made.path, revision=made.revision, size=made.size)
+
+
+def witnesses(context: Context) -> list[audit.Db]:
+    """The dbs that count: what is built must hold what they hold."""
+    decided, plan = context.journal.decision, context.plan
+    names = decided.witnesses if decided is not None else ()
+    return [
+        audit.Db(
+            name=member.name,
+            host=context.host(member),
+            path=datadir.layout_of(member.place.data_dir, member.place.wal_dir).db,
+        )
+        for member in (*plan.members, *plan.only_read)
+        if member.name in names
+    ]
 
 
 def built(context: Context) -> BuiltSource:

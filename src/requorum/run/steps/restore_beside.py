@@ -13,7 +13,6 @@ from pathlib import Path
 from shlex import quote as q
 
 from requorum.errors import Refused, RequorumError
-from requorum.etcdfiles import datadir
 from requorum.etcdfiles.faults import EtcdFileError
 from requorum.etcdfiles.mvcc import emptydb
 from requorum.hosts import files, programs, trees
@@ -95,8 +94,8 @@ def do(context: Context, member: PlanMember) -> Restored:
         host.call(files.write_durably, empty, emptydb.content())
     argv = command(context.tools(member).etcdutl, context.plan, member)
     limit = seconds_for(build_source.built(context).size if here else 0)
-    source, audited = context.work(member) / "source.db", Restored().audit
-    with ThreadPoolExecutor(max_workers=1) as pool:
+    source = context.work(member) / "source.db"
+    with ThreadPoolExecutor(max_workers=2) as pool:
         auditing = pool.submit(_audited, context, host, source) if here else None
         try:
             host.call(programs.run, argv, seconds=limit, cwd=str(context.work(member)))
@@ -104,10 +103,10 @@ def do(context: Context, member: PlanMember) -> Restored:
             raise RequorumError(
                 f"{member.name}: the snapshot could not be restored: {err}", hint=f"the command was: {err.command}"
             ) from err
-        if auditing is not None:
-            audited = auditing.result()
+        comparing = pool.submit(_compared, context, member) if here else None
+        audited = auditing.result() if auditing is not None else Restored().audit
+        digest = comparing.result() if comparing is not None else ""
     host.call(files.remove_made, empty)
-    digest = _compared(context, member) if here else ""
     own(context, member)
     return Restored(sha256=digest, snap=_snap(context, member), audit=audited)
 
@@ -124,21 +123,11 @@ def _audited(context: Context, host: Connection, built: Path) -> Audit:
 
     Raises Refused when one holds what the built one does not, unless the operator named the source in spite of that.
     """
-    decided, plan = context.journal.decision, context.plan
-    names = decided.witnesses if decided is not None else ()
-    others = [
-        audit.Db(
-            name=member.name,
-            host=context.host(member),
-            path=datadir.layout_of(member.place.data_dir, member.place.wal_dir).db,
-        )
-        for member in (*plan.members, *plan.only_read)
-        if member.name in names
-    ]
+    plan, others = context.plan, build_source.witnesses(context)
     inside = [db for db in others if db.host is host and host.call(disks.grown_from, str(built), db.path)]
     with ThreadPoolExecutor(max_workers=1) as pool:
         reading = None if inside else pool.submit(host.call, bench.read, built)
-        audited = audit.audit(audit.Db(name="source", host=host, path=str(built)), others, inside)
+        audited = audit.audit(audit.Db(name="source", host=host, path=str(built)), others, inside, *context.read_ahead)
         if reading is not None:
             reading.result()
     if audited.differ and not plan.named:
