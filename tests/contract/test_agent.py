@@ -1,6 +1,7 @@
 """What runs on hosts: the code that is sent, alone, in a bare Python, gives the answers that it gives here."""
 
 import ast
+import io
 import json
 import os
 import re
@@ -8,6 +9,7 @@ import shutil
 import socket
 import subprocess
 import sys
+import zipfile
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
@@ -170,10 +172,14 @@ def disks_of(crashed: Path) -> Path:
     return crashed
 
 
-def test_the_fast_checksum_is_sent_along(tmp_path: Path) -> None:
-    """Where the crc32c package is missing, its C function is used past Python's own interface: it is there, and right."""
+@pytest.mark.parametrize("same_python", [True, False])
+def test_the_fast_checksum_is_sent_along(tmp_path: Path, same_python: bool) -> None:
+    """Where the crc32c package is missing, its module is imported by a Python that it was built for; any other calls its C
+    function past Python's own interface. It is there, and right."""
     zipped = tmp_path / "sent.zip"
-    zipped.write_bytes(bundle.made())
+    with zipfile.ZipFile(io.BytesIO(bundle.made())) as made, zipfile.ZipFile(zipped, "w") as sent:
+        for name in made.namelist():
+            sent.writestr(name, made.read(name) if same_python or name != bundle.SUFFIX else b".cpython-38-any.so")
     program = (
         f"import sys; sys.path.insert(0, {str(zipped)!r}); from requorum.etcdfiles import checksum as c; "
         "data = bytes(range(256)) * 999; print(c.crc32c.__qualname__, c.crc32c(data, 7) == c.crc32c_python(data, 7))"
@@ -181,7 +187,7 @@ def test_the_fast_checksum_is_sent_along(tmp_path: Path) -> None:
     done = subprocess.run(
         [sys.executable, "-I", "-S", "-c", program], capture_output=True, text=True, timeout=60, check=True
     )
-    assert done.stdout.split() == ["_from_library.<locals>.fast", "True"]
+    assert done.stdout.split() == ["crc32c" if same_python else "_from_library.<locals>.fast", "True"]
 
 
 def test_several_processes_read_a_large_db_there(tmp_path: Path, disks_of: Path, agent: Agent) -> None:

@@ -1,6 +1,8 @@
 """The two checksums etcd's files use: CRC-32C (Castagnoli) and FNV-1a 64."""
 
 import ctypes
+import importlib.machinery
+import importlib.util
 import os
 from typing import Callable, List, Optional, Union
 
@@ -41,16 +43,41 @@ def _from_package() -> Optional[Callable[..., int]]:
     return chosen
 
 
-def _from_library() -> Optional[Callable[..., int]]:
-    """The same package's C function, where its library was sent along; it is called past Python's own interface, so any
-    Python of this kind of machine may."""
+def _sent(name: str) -> bytes:
+    """A file of the zip that this module was sent in; raises AttributeError or OSError where there is none."""
+    loader = globals()["__loader__"]
+    return bytes(loader.get_data(f"{loader.archive}/requorum/{name}"))
+
+
+def _library() -> str:
+    """A path of the package's library that was sent along; it lies in memory."""
+    raw, fd = _sent("libcrc32c.so"), os.memfd_create("crc32c")
+    with open(fd, "wb", closefd=False) as file:
+        file.write(raw)
+    return f"/proc/self/fd/{fd}"
+
+
+def _from_extension() -> Optional[Callable[..., int]]:
+    """That library as the extension module that it is, where this Python is of the kind that it was built for: a call takes a
+    third of the time that it takes through ctypes."""
     try:
-        loader = globals()["__loader__"]
-        raw = loader.get_data(loader.archive + "/requorum/libcrc32c.so")
-        fd = os.memfd_create("crc32c")
-        with open(fd, "wb", closefd=False) as file:
-            file.write(raw)
-        library = ctypes.CDLL(f"/proc/self/fd/{fd}")
+        if _sent("libcrc32c.suffix").decode() != importlib.machinery.EXTENSION_SUFFIXES[0]:
+            return None
+        loader = importlib.machinery.ExtensionFileLoader("_crc32c", _library())
+        module = importlib.util.module_from_spec(
+            importlib.machinery.ModuleSpec(loader.name, loader, origin=loader.path)
+        )
+        loader.exec_module(module)
+        chosen: Callable[..., int] = module.crc32c
+    except (AttributeError, ImportError, OSError):
+        return None
+    return chosen
+
+
+def _from_library() -> Optional[Callable[..., int]]:
+    """The same library's C function; it is called past Python's own interface, so any Python of this kind of machine may."""
+    try:
+        library = ctypes.CDLL(_library())
         if library._crc32c_intel_probe():
             library.crc32c_init_hw_adler()
             function = library._crc32c_hw_adler
@@ -69,7 +96,7 @@ def _from_library() -> Optional[Callable[..., int]]:
 
 
 def _choose() -> Callable[..., int]:
-    return _from_package() or _from_library() or crc32c_python
+    return _from_package() or _from_extension() or _from_library() or crc32c_python
 
 
 crc32c: Callable[..., int] = _choose()

@@ -70,6 +70,8 @@ SENT = (
 LIBRARY = "requorum/libcrc32c.so"
 """The extension module of the ``crc32c`` package: its plain C functions can be called by any Python of the same kind of
 machine."""
+SUFFIX = "requorum/libcrc32c.suffix"
+"""Says which Python it was built for: that one can import it."""
 
 
 _MAKING = threading.Lock()
@@ -98,6 +100,7 @@ def _zipped() -> bytes:
         spec = importlib.util.find_spec("crc32c._crc32c")
         if spec is not None and spec.origin:
             zipped.writestr(LIBRARY, Path(spec.origin).read_bytes())
+            zipped.writestr(SUFFIX, "".join(Path(spec.origin).suffixes))
     return out.getvalue()
 
 
