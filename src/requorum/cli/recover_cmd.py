@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -44,22 +45,27 @@ def recover(
     it on every host beside the old data. Only when you type the cluster's name are old and new data swapped. `requorum plan`
     prints all steps.
     """
-    from requorum.cli import render_run, screen
-    from requorum.operations import hosts, plan, replace, together
-    from requorum.operations import recover as operation
+    from requorum.operations import hosts
 
-    operator = consent.operator(yes, confirm, output, explain=explain)
-    if plan_path is not None:
-        if snapshots or source or powered_off or without or seen_revision:
-            raise UsageError("--plan already says what to recover from, who takes part, and what was served")
-        return render_run.recovery(operation.recover_saved(plan.load(plan_path), where, operator), output)
-    if where.cluster == hosts.ALL:
-        if snapshots or source or seen_revision:
-            raise UsageError("--cluster all takes no source, no snapshot and no revision: each is one cluster's")
-        with hosts.opened_each(where, powered_off) as worlds:
+    if plan_path is not None and (snapshots or source or powered_off or without or seen_revision):
+        raise UsageError("--plan already says what to recover from, who takes part, and what was served")
+    if where.cluster == hosts.ALL and (snapshots or source or seen_revision):
+        raise UsageError("--cluster all takes no source, no snapshot and no revision: each is one cluster's")
+    with contextlib.ExitStack() as stack:
+        worlds = [] if plan_path else stack.enter_context(hosts.opened_each(where, powered_off))
+        for world in worlds[:1]:
+            world.connections.begin(but=powered_off)  # logging in takes about as long as loading the rest
+        from requorum.cli import render_run, screen
+        from requorum.operations import plan, replace, together
+        from requorum.operations import recover as operation
+
+        operator = consent.operator(yes, confirm, output, explain=explain)
+        if plan_path is not None:
+            return render_run.recovery(operation.recover_saved(plan.load(plan_path), where, operator), output)
+        if where.cluster == hosts.ALL:
             done = together.recover_all(worlds, operator, powered_off=powered_off, without=without, tell=where.tell)
             return max([render_run.recovery(recovery, output) for recovery in done])
-    with hosts.opened(where, powered_off) as world:
+        (world,) = worlds
         recovery = operation.recover(
             world,
             operator,

@@ -10,7 +10,7 @@ import secrets
 import shlex
 import tempfile
 import threading
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import IO, ParamSpec, Protocol, Self, TypeVar
 
@@ -129,6 +129,7 @@ class OverSsh:
         self._channel: Channel | None = None
         self._shell: Shell | None = None
         self._master: openssh.Session | None = None
+        self._begun: openssh.Session | None = None
         self._held: list[str] = []
         self._tag = ""
         self.why_bare = ""
@@ -200,15 +201,25 @@ class OverSsh:
             raise
         self._master = master
 
-    def _open(self) -> openssh.Session:
-        """Start the agent; returns once it has said hello."""
+    def begin(self) -> None:
+        """Let ssh log in while this process does something else; whatever goes wrong is told by the first call."""
+        with self._gate, contextlib.suppress(Unreachable):
+            if self._channel is None and self._shell is None and self._begun is None:
+                self._begun = self._log_in()
+
+    def _log_in(self) -> openssh.Session:
+        """Start ssh, and through it a Python that waits for the agent's code."""
         pythons = " ".join(shlex.quote(python) for python in (self.address.python, *_PYTHONS) if python)
         argv = openssh.client_args(self.address, self.control, master=True)
         with contextlib.suppress(FileNotFoundError):
             self.control.unlink()  # of a master that died
         trace.command("this machine", argv)
         command = openssh.as_root(_START.format(pythons), [bundle.BOOT], password=bool(self.password))
-        session = openssh.Session(argv, command, self.password)
+        return openssh.Session(argv, command, self.password)
+
+    def _open(self) -> openssh.Session:
+        """Start the agent; returns once it has said hello."""
+        session, self._begun = self._begun or self._log_in(), None
         raw = bundle.made()
         timer = openssh.killer(session, HELLO_SECONDS)
         try:
@@ -263,6 +274,10 @@ class OverSsh:
 
     def close(self) -> None:
         """End the agent and with it the connection."""
+        if self._begun is not None:
+            self._begun.process.kill()
+            self._begun.end()
+            self._begun = None
         if self._channel is not None:
             self._channel.session.end()
             self._channel = None
@@ -292,6 +307,12 @@ class Connections:
 
     def __getitem__(self, name: str) -> Connection:
         return self._all[name]
+
+    def begin(self, but: Collection[str]) -> None:
+        """Begin to log in to all hosts ``but`` some, and wait for none."""
+        for name, connection in self._all.items():
+            if name not in but and isinstance(connection, OverSsh):
+                connection.begin()
 
     def names(self) -> list[str]:
         """Every host."""

@@ -1,10 +1,12 @@
 """Which hosts an operation is about, the ways to them, and etcd's programs on this machine."""
 
 import contextlib
+import os
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 from requorum.errors import RequorumError, Unreachable, UsageError
 from requorum.etcd import binaries
@@ -14,10 +16,12 @@ from requorum.hosts.address import Address
 from requorum.hosts.connection import Connections
 from requorum.hosts.everywhere import at_once
 from requorum.hosts.location import location
+from requorum.hosts.programs import PATH
 from requorum.inventory import find
 from requorum.inventory.inventory import Inventory
-from requorum.procedures.values import Plan
-from requorum.survey import at_hand
+
+if TYPE_CHECKING:  # hosts are opened before the rest is loaded
+    from requorum.procedures.values import Plan
 
 WAIT_STEP = 2.0
 ALL = "all"
@@ -96,7 +100,7 @@ def opened_each(at: Where, powered_off: Sequence[str] = ()) -> Iterator[list[Wor
 
 
 @contextlib.contextmanager
-def of_plan(plan: Plan, at: Where, without: Sequence[str] = ()) -> Iterator[Connections]:
+def of_plan(plan: "Plan", at: Where, without: Sequence[str] = ()) -> Iterator[Connections]:
     """Connections to the hosts of a plan: as its inventory says now, where one is named, else as it was planned. Nobody waits for
     those that are to be done without."""
     addresses = {host.name: host.address for host in plan.hosts}
@@ -124,7 +128,7 @@ def absent(connections: Connections, without: Sequence[str] = ()) -> dict[str, s
     return {name: reason for name, reason in zip(names, at_once(why, names), strict=True) if reason}
 
 
-def programs_of_plan(plan: Plan, at: Where) -> Binaries | None:
+def programs_of_plan(plan: "Plan", at: Where) -> Binaries | None:
     """etcd's programs on this machine that replace those of a plan, where they were named."""
     if at.etcd_dir:
         return binaries.find([str(at.etcd_dir)])
@@ -135,7 +139,8 @@ def programs_of_plan(plan: Plan, at: Where) -> Binaries | None:
 
 def find_programs(named: Path | None, of: Inventory | None) -> Binaries:
     """etcd's programs: the folder that was named, else the inventory's, else the PATH."""
-    return binaries.find(at_hand.default_tool_folders(named or (of.tools if of else None)))
+    folder = named or (of.tools if of else None)
+    return binaries.find([str(folder)] if folder else os.environ.get("PATH", PATH).split(":"))
 
 
 def absolute_snapshots(named: Sequence[str], hosts: Sequence[str]) -> tuple[str, ...]:

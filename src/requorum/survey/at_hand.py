@@ -66,8 +66,3 @@ def version_of_images(members: Sequence[MemberEvidence]) -> str:
         version for version in written if version and not version.startswith("3.0.")
     ]
     return max(known, key=versions.numbers, default="")
-
-
-def default_tool_folders(named: Path | None) -> list[str]:
-    """Where to look for etcd's programs: the folder that was named, else the PATH."""
-    return [str(named)] if named else os.environ.get("PATH", programs.PATH).split(":")
