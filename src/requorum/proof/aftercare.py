@@ -1,10 +1,12 @@
 """Kubernetes' own data is looked at before its pods come back (:mod:`requorum.kubernetes.aftercare`)."""
 
 import base64
+from functools import partial
 from typing import Any
 
 from requorum.etcd import client
 from requorum.hosts import programs
+from requorum.hosts.everywhere import at_once
 from requorum.kubernetes.aftercare import MASTERS, REGISTRY, WEBHOOKS, master_note, webhook_notes
 from requorum.proof.prove import CALL_SECONDS, Asked
 
@@ -12,12 +14,11 @@ from requorum.proof.prove import CALL_SECONDS, Asked
 def look(member: Asked) -> tuple[str, ...]:
     """What is worth knowing before pods come back; nothing where etcd holds no Kubernetes, or does not tell."""
     try:
-        configurations = [configuration for kind in WEBHOOKS for configuration in _get(member, f"{REGISTRY}{kind}/")]
-        masters = _get(member, MASTERS)
+        masters, *hooks = at_once(partial(_get, member), [MASTERS, *(f"{REGISTRY}{kind}/" for kind in WEBHOOKS)])
         leases = _leases(member) if masters else set()
     except (programs.ProgramError, KeyError, TypeError, ValueError):
         return ()
-    notes = [note for key, kv in configurations for note in webhook_notes(key, _value(kv))]
+    notes = [note for some in hooks for key, kv in some for note in webhook_notes(key, _value(kv))]
     notes += [master_note(key, member.flags) for key, kv in masters if int(kv.get("lease", 0)) not in leases]
     return tuple(notes)
 
