@@ -101,6 +101,33 @@ def test_recovered_and_taken_back(up: Callable[..., World], configure: Callable[
     assert {host.name: _text(host.root / "etc/etcd.yaml") for host in world.hosts} == yaml
 
 
+def test_one_reload_stands_in_the_way(up: Callable[..., World]) -> None:
+    """Fences and the first start's settings hold although systemd reads its units once before the cluster is back, and once
+    after. Nothing of them stays, nor where the run is taken back before its member was fenced."""
+    world = up(hosts=1)
+    (host,) = world.hosts
+    fails_to_start(world)
+    yes = world.yes
+    child = world.start("recover", *yes)
+    child.wait_for_step("stop services", "done")
+    child.kill()
+    world.requorum("rollback", world.run_name(), *yes)
+    assert world.known_to_systemd(host.name) == []
+
+    def told() -> list[str]:
+        lines = world.lab.ssh(host.name, "sudo journalctl -b _PID=1 -o cat --no-pager").splitlines()
+        return [line.split()[0] for line in lines if line.startswith(("Reloading.", "Started kubelet"))]
+
+    before = len(told())
+    world.whole(world.recover())
+    assert told()[before:] == ["Reloading.", "Started", "Reloading."]
+    variables = world.lab.ssh(host.name, "sudo cat /proc/$(systemctl show -p MainPID --value etcd)/environ").split("\0")
+    assert "ETCD_EXPERIMENTAL_INITIAL_CORRUPT_CHECK=false" in variables
+    assert (
+        world.lab.ssh(host.name, "find /run /run/systemd/system/*.d -maxdepth 1 -name '*requorum*'", check=False) == ""
+    )
+
+
 def _text(path: Path) -> str:
     return path.read_text() if path.exists() else ""
 

@@ -404,6 +404,7 @@ class World:
             self.tokens.update(dict.fromkeys(names, f"requorum-{report['run']}"))
         for name in names:
             self.configured(name)
+            assert self.known_to_systemd(name) == []
         assert self.left_over(*names) == []
         members = {member["name"] for member in self.lab.etcdctl("member", "list", hosts=names)["members"]}
         assert members >= {self.member(name) for name in names}
@@ -455,6 +456,11 @@ class World:
             left += [str(path) for path in (root / "var/lib").glob("etcd*.requorum/lock.json")]
             left += [str(path) for path in (root / "var/lib").glob("etcd*/.requorum/lock.json")]
         return left
+
+    def known_to_systemd(self, name: str) -> list[str]:
+        """The drop-ins of runs that systemd has loaded on a host, whether their files are still there or not."""
+        loaded = self.lab.ssh(name, f"systemctl show --property=DropInPaths --value {' '.join(self.units)}").split()
+        return [path for path in loaded if "requorum" in path and not path.endswith("/80-requorum.conf")]
 
     def diagnosis(self, child: Child | None = None) -> str:
         """What requorum said last, and what etcd and systemd say on each host."""

@@ -73,8 +73,12 @@ def run(
     seconds: float,
     env: Mapping[str, str] | None = None,
     cwd: str | None = None,
+    tied: bool = True,
 ) -> Completed:
-    """Run a program to its end; raises a :class:`ProgramError` that tells the four ways of failing apart."""
+    """Run a program to its end; raises a :class:`ProgramError` that tells the four ways of failing apart.
+
+    One that is ``tied`` dies with this process. That takes a fork of all of it, which costs more than a small program does.
+    """
     args = [os.fspath(word) for word in argv]
     try:
         child = subprocess.Popen(
@@ -85,7 +89,7 @@ def run(
             env={"PATH": PATH, **(env or {})},
             cwd=cwd,
             start_new_session=True,
-            preexec_fn=die_with_parent,
+            preexec_fn=die_with_parent if tied else None,
         )
     except OSError as err:
         raise NotFound(args, f"cannot be run: {err.strerror}") from err
@@ -145,7 +149,7 @@ def die_with_parent() -> None:
 
 
 def stamp_of(path: str | os.PathLike[str]) -> tuple[int, int, int] | None:
-    """What tells a program file from another version of it; None where it cannot be looked at from here."""
+    """What tells a file from another version of it; None where it cannot be looked at from here."""
     if bounds.elsewhere():
         return None
     try:

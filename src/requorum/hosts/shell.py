@@ -140,7 +140,9 @@ _OTHERS = (
 )
 
 
-def _run(host: Shell, argv: Sequence[Any], *, seconds: float, env: Any = None, cwd: str | None = None) -> Completed:
+def _run(
+    host: Shell, argv: Sequence[Any], *, seconds: float, env: Any = None, cwd: str | None = None, **_: bool
+) -> Completed:
     words = [os.fspath(word) for word in argv]
     given = [f"PATH={programs.PATH}", *(f"{key}={value}" for key, value in (env or {}).items())]
     tagged = f'env -i "{openssh.TAG}=${openssh.TAG}" timeout -k 5 "$limit" env "$@"'

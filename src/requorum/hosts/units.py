@@ -6,6 +6,10 @@ fails and ``mask --runtime`` has no effect (measured, systemd 252).
 
 What several clusters of a host have in common, as kubelet, has a drop-in for each run that needs it stopped: it starts when the
 last of them is gone.
+
+``daemon-reload`` takes seconds on a host with many mounts, as a node with many pods is, so a recovery waits for one only. With
+it systemd learns where a member's fence and the settings of its first start will lie (:func:`prepare`); from then on each counts
+while its file is there. That they are gone, it is told when the cluster is back (:func:`forget`, :func:`tidy`).
 """
 
 from __future__ import annotations
@@ -23,7 +27,7 @@ from requorum.hosts.bounds import made_of_parts, within
 FENCE = "90-requorum-fence.conf"
 _FENCES = "90-requorum-fence"
 SETTINGS = "80-requorum.conf"
-FIRST_START = "95-requorum-first-start.conf"
+PREPARED = "95-requorum-prepared.conf"
 NO_JOURNAL = "its journal cannot be read"
 MARK = "# fenced by requorum run "
 BEFORE = "# before: "
@@ -98,7 +102,8 @@ def folder_of(unit: str) -> Path:
 
 
 def _systemctl(*words: str, seconds: float = 30.0) -> str:
-    return programs.run(["systemctl", *words], seconds=seconds, env={"LC_ALL": "C"}).out
+    """It only asks: what systemd was asked for goes on, whether systemctl dies with us or not."""
+    return programs.run(["systemctl", *words], seconds=seconds, env={"LC_ALL": "C"}, tied=False).out
 
 
 @made_of_parts
@@ -124,6 +129,7 @@ def _unit(name: str, block: str) -> Unit:
     properties = {key: values[-1] for key, values in lists.items()}
     pairs = [word.partition("=") for value in lists.get("Environment", []) for word in _split(value)]
     named = [_env_file(value) for value in lists.get("EnvironmentFiles", []) if value.strip()]
+    named = [(path, optional) for path, optional in named if not is_for_now(Path(path)) or files.there(Path(path))]
     fences = _fences(name)
     return Unit(
         name=name,
@@ -240,7 +246,7 @@ def fence(names: Sequence[str], run: str, *, shared: bool = False) -> tuple[Unit
     """Keep units from starting and stop them, in this order; done twice, it changes nothing. Returns them as they were.
 
     What is not installed is passed over. A fence of another run is taken over; where the units are ``shared`` with other
-    clusters it stays.
+    clusters it stays. One that is not shared is a member's, and is prepared (:func:`prepare`).
     """
     units = [unit for unit in show(names) if unit.there]
     unknown = False
@@ -248,6 +254,7 @@ def fence(names: Sequence[str], run: str, *, shared: bool = False) -> tuple[Unit
         if run not in unit.fences:
             _write_fence(unit, run, f"{_FENCES}-{run}.conf" if shared else FENCE)
         own = [str(fence.path) for fence in _fences(unit.name) if fence.run == run]
+        own = [path for path in own if shared or Path(path).name != FENCE] + ([] if shared else [prepare(unit.name)])
         unknown = unknown or not set(own) <= set(unit.drop_ins)
     if unknown:  # also where somebody died between writing a fence and telling systemd
         _reload()
@@ -284,9 +291,18 @@ def prove_fence(name: str) -> str:
 
 
 @made_of_parts
-def unfence(names: Sequence[str], runs: Sequence[str] = ()) -> None:
-    """Take the fences of some runs away, all where none is named; starts nothing."""
-    if _without_fences(names, runs):
+def unfence(names: Sequence[str], runs: Sequence[str] = (), *, reload: bool = True) -> None:
+    """Take the fences of some runs away, all where none is named; starts nothing. Without ``reload``, call :func:`tidy`
+    later."""
+    if _without_fences(names, runs) and reload:
+        _reload()
+
+
+@made_of_parts
+def tidy(names: Sequence[str]) -> None:
+    """Let systemd forget fences that are gone, where it still knows of any: or it warns that the units have changed."""
+    loaded = [Path(path) for unit in show(names) for path in unit.drop_ins]
+    if any(path.name.startswith(_FENCES) and not files.there(path) for path in loaded):
         _reload()
 
 
@@ -302,8 +318,20 @@ def _without_fences(names: Sequence[str], runs: Sequence[str] = ()) -> bool:
     return changed
 
 
-def _first_start(name: str) -> tuple[Path, Path]:
-    return Path("/run/systemd/system") / f"{name}.d" / FIRST_START, Path("/run") / f"requorum-{name}.env"
+def _prepared(name: str) -> tuple[Path, Path]:
+    return Path("/run/systemd/system") / f"{name}.d" / PREPARED, Path("/run") / f"requorum-{name}.env"
+
+
+@made_of_parts
+def prepare(name: str) -> str:
+    """Write the drop-in that names a member's fence, and the env file of :func:`release`; returns its path. It changes nothing
+    while neither is there, and lasts until :func:`forget` or the next boot."""
+    drop_in, env = _prepared(name)
+    if not files.there(drop_in):
+        files.make_dir(drop_in.parent, 0o755)
+        text = f"[Unit]\nConditionPathExists=!{folder_of(name) / FENCE}\n[Service]\nEnvironmentFile=-{env}\n"
+        files.write_durably(drop_in, text.encode(), 0o644)
+    return str(drop_in)
 
 
 def is_for_now(path: Path) -> bool:
@@ -315,19 +343,20 @@ def is_for_now(path: Path) -> bool:
 def release(names: Sequence[str], for_now: str = "") -> None:
     """Take the fences away; starts nothing. ``for_now`` are variables that count more than any env file, until
     :func:`forget` or the next boot."""
-    for name in names if for_now else ():
-        drop_in, env = _first_start(name)
-        files.write_durably(env, for_now.encode(), 0o644)
-        files.make_dir(drop_in.parent, 0o755)
-        files.write_durably(drop_in, f"[Service]\nEnvironmentFile=-{env}\n".encode(), 0o644)
-    if _without_fences(names) or for_now:
+    unknown = False
+    for unit in show(names):
+        if for_now:
+            files.write_durably(_prepared(unit.name)[1], for_now.encode(), 0o644)
+        unknown |= prepare(unit.name) not in unit.drop_ins  # the host has booted since its fence
+    _without_fences(names)
+    if unknown:
         _reload()
 
 
 @made_of_parts
 def forget(name: str) -> None:
-    """Forget what :func:`release` set for now."""
-    drop_in, env = _first_start(name)
+    """Take back :func:`prepare`, and what :func:`release` set for now. A fence that is still there holds on."""
+    drop_in, env = _prepared(name)
     if files.there(_before(name)):
         files.remove_made(_before(name))
     if files.there(drop_in):

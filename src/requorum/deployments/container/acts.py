@@ -33,6 +33,11 @@ def fenced_by(host: Connection, deployment: ContainerDeployment) -> str:
     return systemd.fenced_by(host, deployment.service)
 
 
+def prepare(host: Connection, deployment: ContainerDeployment) -> None:
+    """As for any unit."""
+    systemd.prepare(host, deployment.service)
+
+
 def fence(host: Connection, deployment: ContainerDeployment, run: str) -> None:
     """Keep systemd from starting the unit, stop it, and leave its engine nothing to start."""
     systemd.fence(host, deployment.service, run)
@@ -91,8 +96,9 @@ def _change(host: Connection, deployment: ContainerDeployment, run: str, changes
         host.call(units.settle, service.unit, f"# requorum run {run}\n[Service]\nExecStart=\nExecStart={line}\n")
 
 
-def forget(_: Connection, __: ContainerDeployment) -> None:
-    """A container has no settings that are for its first start only."""
+def forget(host: Connection, deployment: ContainerDeployment) -> None:
+    """As for any unit; a container has no settings that are for its first start only."""
+    systemd.forget(host, deployment.service)
 
 
 def put_back(host: Connection, deployment: ContainerDeployment, run: str, holder: str = "") -> None:

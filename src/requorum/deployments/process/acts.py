@@ -74,6 +74,10 @@ def read_config(host: Connection, deployment: ProcessDeployment) -> MemberConfig
     return hazards.inspected(config, hazards.of_config_file(raw.decode(errors="replace"), str(path)))
 
 
+def prepare(_: Connection, __: ProcessDeployment) -> None:
+    """Its fence needs nothing ahead."""
+
+
 def fence(host: Connection, deployment: ProcessDeployment, run: str) -> None:
     """Make etcd refuse to start with its config file. Done twice, it changes nothing the second time.
 

@@ -135,6 +135,10 @@ def fenced_by(host: Connection, deployment: StaticPodDeployment) -> str:
     return by.pop() if len(by) == 1 else ""
 
 
+def prepare(_: Connection, __: StaticPodDeployment) -> None:
+    """Its fence needs nothing ahead."""
+
+
 def fence(host: Connection, deployment: StaticPodDeployment, run: str) -> None:
     """Take the manifest, and what copies of it there are, out of kubelet's folder."""
     for path in deployment.manifests:

@@ -37,6 +37,11 @@ def fenced_by(host: Connection, deployment: SystemdDeployment) -> str:
     return host.call(units.fenced_by, deployment.unit)
 
 
+def prepare(host: Connection, deployment: SystemdDeployment) -> None:
+    """Let the next ``daemon-reload`` be the one for its fence, too; :func:`forget` takes that back."""
+    host.call(units.prepare, deployment.unit)
+
+
 def fence(host: Connection, deployment: SystemdDeployment, run: str) -> None:
     """Keep systemd from starting the unit, and stop it. A fence of another run is taken over."""
     host.call(units.fence, [deployment.unit], run)

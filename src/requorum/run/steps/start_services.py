@@ -10,7 +10,7 @@ from requorum.deployments.staticpod.values import ControlPod
 from requorum.deployments.systemd.by_hand import drop_in
 from requorum.hosts import units
 from requorum.hosts.connection import Connection
-from requorum.procedures.values import Plan, PlanHost
+from requorum.procedures.values import Plan, PlanHost, host_of
 from requorum.run.context import Context
 from requorum.run.steps import pin_images, stop_services
 from requorum.run.steptype import StepType
@@ -40,7 +40,7 @@ def do(context: Context, host: PlanHost) -> Returned:
     the rest once that is ready. What another run fences, too, comes back with the last of them."""
     connection = context.connections[host.name]
     own = [context.plan.run, *stop_services.taken_over(context.plan)]
-    connection.call(units.unfence, [service.unit for service in host.services], own)
+    connection.call(units.unfence, [service.unit for service in host.services], own, reload=not _tidied(context, host))
     wanted = _wanted(context.plan, host)
     connection.call(units.start, wanted, wait=True)
     servers = _servers(host)
@@ -60,6 +60,11 @@ def do(context: Context, host: PlanHost) -> Returned:
             if not set(by) <= set(context.behind)
         ),
     )
+
+
+def _tidied(context: Context, host: PlanHost) -> bool:
+    """Whether a member is unlocked on a host: systemd is told of the fences that went then, when the services are back."""
+    return any(step.kind == "unlock" and host_of(context.plan, step) == host.name for step in context.steps())
 
 
 def _wanted(plan: Plan, host: PlanHost) -> list[str]:

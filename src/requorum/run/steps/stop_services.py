@@ -4,13 +4,13 @@ from dataclasses import dataclass
 from pathlib import Path
 from shlex import quote as q
 
-from requorum.deployments import controlplane, parked
+from requorum.deployments import controlplane, kinds, parked
 from requorum.deployments.runnames import is_power_run
 from requorum.deployments.staticpod.values import ControlPod
 from requorum.deployments.values import BY_HAND
 from requorum.hosts import units
 from requorum.hosts.connection import Connection
-from requorum.procedures.values import Plan, PlanHost
+from requorum.procedures.values import Plan, PlanHost, PlanMember
 from requorum.run.alive import refuse_living
 from requorum.run.context import Context
 from requorum.run.steptype import StepType
@@ -37,7 +37,15 @@ def do(context: Context, host: PlanHost) -> Stopped:
     """Fence and stop them, in their order: a reboot in the middle brings none of them back. kubelet is stopped before the
     containers of its pods are, so that nothing starts them again."""
     refuse_living(context, context.members, "etcd runs on as it was; what writes to it may be stopped")
+    for member in _to_fence(context, host):
+        kinds.of(member.deployment).prepare(context.host(member), member.deployment)
     return stop(context, host)
+
+
+def _to_fence(context: Context, host: PlanHost) -> list[PlanMember]:
+    """The members that are fenced on a host after its services."""
+    fenced = {step.member for step in context.steps() if step.kind == "fence"}
+    return [member for member in context.plan.members if member.host == host.name and member.name in fenced]
 
 
 def stop(context: Context, host: PlanHost) -> Stopped:
@@ -56,6 +64,8 @@ def fence(connection: Connection, host: PlanHost, run: str) -> Stopped:
 def undo(context: Context, host: PlanHost) -> None:
     """At the end of a rollback: as it was before, under the operator's own fence where it had that."""
     connection, before = context.connections[host.name], taken_over(context.plan)
+    for member in _to_fence(context, host):
+        kinds.of(member.deployment).forget(connection, member.deployment)
     for pod in host.pods:
         for run in fences_of(pod):
             if run in before:

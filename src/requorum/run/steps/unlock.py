@@ -4,6 +4,7 @@ from dataclasses import dataclass
 from shlex import quote as q
 
 from requorum.deployments import kinds
+from requorum.hosts import units
 from requorum.procedures.values import Plan, PlanMember
 from requorum.run import lock
 from requorum.run.context import Context
@@ -25,6 +26,8 @@ def by_hand(_: Plan, member: PlanMember) -> tuple[str, ...]:
 def do(context: Context, member: PlanMember) -> Unlocked:
     """Give the lock back; what was set aside stays until ``requorum cleanup``."""
     kinds.of(member.deployment).forget(context.host(member), member.deployment)
+    if services := context.plan.host(member.host).services:
+        context.host(member).call(units.tidy, [service.unit for service in services])
     if context.plan.kind != "shutdown":
         poweroff.close(context.host(member), member.place, member.config, context.plan.run, again=context.plan.switches)
     lock.release(context.host(member), member, context.plan.run)
