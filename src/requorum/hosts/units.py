@@ -7,8 +7,8 @@ fails and ``mask --runtime`` has no effect (measured, systemd 252).
 What several clusters of a host have in common, as kubelet, has a drop-in for each run that needs it stopped: it starts when the
 last of them is gone.
 
-``daemon-reload`` takes seconds on a host with many mounts, as a node with many pods is, so a recovery waits for one only. With
-it systemd learns where a member's fence and the settings of its first start will lie (:func:`prepare`); from then on each counts
+``daemon-reload`` takes seconds on a host with many mounts, as a node with many pods is, so a run's fences share one. With it
+systemd learns where a member's fence and the settings of its first start will lie (:func:`prepare`); from then on each counts
 while its file is there. That they are gone, it is told when the cluster is back (:func:`forget`, :func:`tidy`).
 """
 
@@ -357,12 +357,12 @@ def release(names: Sequence[str], for_now: str = "") -> None:
 def forget(name: str) -> None:
     """Take back :func:`prepare`, and what :func:`release` set for now. A fence that is still there holds on."""
     drop_in, env = _prepared(name)
-    if files.there(_before(name)):
-        files.remove_made(_before(name))
+    for path in (env, _before(name)):  # first: the next drop-in would put settings that were left in force again
+        if files.there(path):
+            files.remove_made(path)
     if files.there(drop_in):
         files.remove_made(drop_in)
         files.remove_if_empty(drop_in.parent)
-        files.remove_made(env)
         _reload()
 
 

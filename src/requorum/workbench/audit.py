@@ -55,12 +55,13 @@ class Ahead:
 def read_ahead(members: Sequence[Db], revision: int) -> Ahead | None:
     """Read the dbs of fenced members for the :func:`audit` of one that is being built, and is to come to a revision. What
     cannot be read is passed over: the audit tries again, and says why."""
-    able, key = [db for db in members if not db.host.bare], secrets.token_hex(32)
+    key = secrets.token_hex(32)
     try:
+        able = [db for db in members if not db.host.bare]
         marks, stamped = _marks(able, revision), at_once(_stamped, able)
+        read = zip(stamped, at_once(_reader(key, marks), able), strict=True)
     except (RequorumError, OSError):
         return None
-    read = zip(stamped, at_once(_reader(key, marks), able), strict=True)
     return Ahead(key=key, marks=marks, read={db: digests for db, digests in read if isinstance(digests, Digests)})
 
 

@@ -170,7 +170,6 @@ def _changed(deployment: SystemdDeployment) -> list[Path]:
 
 def put_back(host: Connection, deployment: SystemdDeployment, run: str, holder: str = "") -> None:
     """Put the configuration back exactly as it was, and take the fence away, or give it to a ``holder``; starts nothing."""
-    forget(host, deployment)
     for path in _changed(deployment):
         host.call(files.put_back, path, run)
     drop_in = settings_path(deployment)
@@ -180,7 +179,8 @@ def put_back(host: Connection, deployment: SystemdDeployment, run: str, holder: 
         host.call(units.settle, deployment.unit, "")
     if holder:
         fence(host, deployment, holder)
-    else:
+    forget(host, deployment)
+    if not holder:
         host.call(units.unfence, [deployment.unit])
 
 

@@ -44,8 +44,9 @@ def do(context: Context, host: PlanHost) -> Stopped:
 
 def _to_fence(context: Context, host: PlanHost) -> list[PlanMember]:
     """The members that are fenced on a host after its services."""
-    fenced = {step.member for step in context.steps() if step.kind == "fence"}
-    return [member for member in context.plan.members if member.host == host.name and member.name in fenced]
+    plan, fenced = context.plan, {step.member for step in context.steps() if step.kind == "fence"}
+    held = plan.kind == "shutdown" and plan.power.hold
+    return [member for member in plan.members if member.host == host.name and (held or member.name in fenced)]
 
 
 def stop(context: Context, host: PlanHost) -> Stopped:
