@@ -1,8 +1,9 @@
 """Slow tables rotate: at each commit a part of their rows is run, at the next another.
 
-``@pytest.mark.rotates(of=3)`` lets every third row of a test's table run, so that three commits in a row run them all; with
-``together=True`` the tests of a module are the rows of one table. A row that is marked ``costly`` takes very long, or needs a
-long build or a clone, and never has a turn. ``./dev test --all`` runs all rows of all tables.
+The tests of a module that are marked ``rotates`` are the rows of one table, and any eight commits in a row run each of them once.
+Those marked ``kubeadm`` take minutes each: they are a table of their own, whatever their module, so that every commit has as many
+of them as the next. A row that is marked ``costly`` takes very long, or needs a long build or a clone, and never has a turn.
+``./dev test --all`` runs all rows of all tables.
 
 When each row last passed is kept in the user's cache, and printed.
 """
@@ -10,6 +11,7 @@ When each row last passed is kept in the user's cache, and printed.
 import datetime
 import json
 import subprocess
+import zlib
 from collections import defaultdict
 from collections.abc import Iterator, Sequence
 from pathlib import Path
@@ -20,6 +22,9 @@ import pytest
 from lab import rootfs
 
 ROOT = Path(__file__).parent.parent
+TURNS = 8
+"""In so many commits every row has had its turn."""
+COSTLY = " (costly)"
 
 
 def _git(*words: str) -> str:
@@ -37,30 +42,37 @@ def turn() -> int:
     return int(_git("rev-parse", "HEAD")[:8] or "0", 16)
 
 
-def tables(items: Sequence[pytest.Item]) -> dict[str, tuple[int, list[str]]]:
-    """Each table by its name: in how many commits all its rows have had a turn (0: never), and their ids."""
-    found: dict[str, tuple[int, list[str]]] = {}
+def tables(items: Sequence[pytest.Item]) -> dict[str, list[str]]:
+    """The ids of each table's rows, by its name."""
+    found: dict[str, list[str]] = defaultdict(list)
     for item in items:
+        module = item.nodeid.partition("::")[0]
         if item.get_closest_marker("costly"):
-            name, period = f"{item.nodeid.partition('::')[0]} (costly)", 0
-        elif mark := item.get_closest_marker("rotates"):
-            name, period = item.nodeid.partition("::" if mark.kwargs.get("together") else "[")[0], mark.kwargs["of"]
-        else:
-            continue
-        found.setdefault(name, (period, []))[1].append(item.nodeid)
-    return found
+            found[module + COSTLY].append(item.nodeid)
+        elif item.get_closest_marker("kubeadm"):
+            found["clusters that kubeadm makes"].append(item.nodeid)
+        elif item.get_closest_marker("rotates"):
+            found[module].append(item.nodeid)
+    return dict(found)
 
 
-def waiting(period: int, rows: Sequence[str], at: int) -> set[str]:
-    """The rows of a table whose turn it is not at a commit."""
-    return {row for number, row in enumerate(rows) if not period or (number + at) % period}
+def waiting(table: str, rows: Sequence[str], at: int) -> set[str]:
+    """The rows of a table whose turn it is not at a commit.
+
+    Each table begins at a turn of its own, or the small ones would all be run by the same commits. Each round of rows begins
+    a turn later than the one before, or a table over the eight versions of etcd would give a commit one of them only.
+    """
+    if table.endswith(COSTLY):
+        return set(rows)
+    first = zlib.crc32(table.encode())
+    return {row for number, row in enumerate(rows) if (first + number + number // TURNS + at) % TURNS}
 
 
 class Rotation:
     """Leaves out the rows that wait, and keeps the record. Under xdist the workers collect, and hand the tables on."""
 
     def __init__(self) -> None:
-        self.tables: dict[str, tuple[int, list[str]]] = {}
+        self.tables: dict[str, list[str]] = {}
         self.record = rootfs.cache() / "rows.jsonl"
 
     @pytest.hookimpl(tryfirst=True)
@@ -69,7 +81,7 @@ class Rotation:
         self.tables, at = tables(items), turn()
         getattr(config, "workeroutput", {})["tables"] = self.tables
         if config.getoption("--rotate"):
-            later = {row for period, rows in self.tables.values() for row in waiting(period, rows, at)}
+            later = {row for table, rows in self.tables.items() for row in waiting(table, rows, at)}
             config.hook.pytest_deselected(items=[item for item in items if item.nodeid in later])
             items[:] = [item for item in items if item.nodeid not in later]
 
@@ -86,11 +98,9 @@ class Rotation:
         now = f"{datetime.datetime.now(datetime.UTC):%Y-%m-%d %H:%M} {_git('rev-parse', '--short', 'HEAD')}"
         self.record.parent.mkdir(parents=True, exist_ok=True)
         with self.record.open("a") as file:
-            print(
-                json.dumps({row: now for _, rows in self.tables.values() for row in rows if row in passed}), file=file
-            )
+            print(json.dumps({row: now for rows in self.tables.values() for row in rows if row in passed}), file=file)
         if config.getoption("--rotate") or config.getoption("--rows"):
-            terminalreporter.section("rows that rotate (each of them: ./dev test --rows)")
+            terminalreporter.section(f"rows that rotate in {TURNS} commits (each of them: ./dev test --rows)")
             for line in self._lines(passed, each=config.getoption("--rows")):
                 terminalreporter.line(line)
 
@@ -98,10 +108,10 @@ class Rotation:
         last = defaultdict[str, str](str)
         for line in self.record.read_text().splitlines():
             last |= json.loads(line) if line.endswith("}") else {}
-        yield f"rows  now  commits  {'oldest pass here':24}  table"
-        for name, (period, rows) in sorted(self.tables.items()):
+        yield f"rows  now  {'oldest pass here':24}  table"
+        for name, rows in sorted(self.tables.items()):
             never = sum(not last[row] for row in rows)
             oldest = f"{never} never" if never else min(last[row] for row in rows)
-            yield f"{len(rows):4} {len(passed & set(rows)):4} {period or '--all':>8}  {oldest:24}  {name}"
+            yield f"{len(rows):4} {len(passed & set(rows)):4}  {oldest:24}  {name}"
             for row in rows if each else ():
-                yield f"{'':20}{last[row] or 'never':24}    {row.removeprefix(name).rpartition('::')[2]}"
+                yield f"{'':11}{last[row] or 'never':24}    {row.rpartition('::')[2]}"

@@ -13,7 +13,7 @@ from requorum.rehearsal import wreck
 from .clusters import Cluster
 from .process import Requorum
 
-pytestmark = pytest.mark.rotates(of=4, together=True)
+pytestmark = pytest.mark.rotates
 
 
 def _replace(path: Path, content: bytes) -> None:

@@ -67,7 +67,7 @@ ASK = {
 }
 
 
-@pytest.mark.rotates(of=3)
+@pytest.mark.rotates
 @pytest.mark.parametrize("shell", ASK)
 def test_completion(requorum: Requorum, one: Cluster, shell: str) -> None:
     """Runs, hosts, members and sources, in each real shell; the hosts of this inventory do not exist."""

@@ -10,7 +10,7 @@ import pytest
 
 from .process import argv
 
-pytestmark = pytest.mark.rotates(of=3)
+pytestmark = pytest.mark.rotates
 
 MEMORY = 2 << 30
 """Address space for requorum, in bytes; a survey takes less than a quarter of it."""

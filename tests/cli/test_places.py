@@ -206,7 +206,7 @@ def _whole(one: Cluster) -> dict[str, object]:
     return {path: seen for path, seen in wreck.fingerprint(one.root).items() if not any(name in path for name in kept)}
 
 
-@pytest.mark.rotates(of=3)
+@pytest.mark.rotates
 @pytest.mark.parametrize("kind", ["rebuild", "start as is"])
 @pytest.mark.parametrize("layout", LAYOUTS)
 def test_links_and_mounts(requorum: Requorum, one: Cluster, layout: str, kind: str) -> None:

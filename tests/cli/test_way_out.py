@@ -262,7 +262,7 @@ ROWS = [
 
 
 @pytest.mark.slow
-@pytest.mark.rotates(of=73)
+@pytest.mark.rotates
 @pytest.mark.parametrize(("kind", "state", "failure", "backwards"), ROWS)
 def test_a_way_out(
     kind: str,

@@ -72,7 +72,7 @@ def test_every_way_is_in_the_matrix() -> None:
     assert {*ROWS, *LONG, *UNSEEN, "disk gone"} == {*damage.ALL}
 
 
-@pytest.mark.rotates(of=13)
+@pytest.mark.rotates
 @pytest.mark.parametrize("version", etcds.VERSIONS)
 @pytest.mark.parametrize("row", ROWS)
 def test_one_member(killed: Callable[[str, str], cases.Killed], version: str, row: str, tmp_path: Path) -> None:
@@ -80,7 +80,7 @@ def test_one_member(killed: Callable[[str, str], cases.Killed], version: str, ro
     _hold(cases.play(killed(version, "one"), {"m1": [row]}, Random(1), tmp_path), version, *ROWS[row])
 
 
-@pytest.mark.rotates(of=13)
+@pytest.mark.rotates
 @pytest.mark.parametrize("version", etcds.VERSIONS)
 @pytest.mark.parametrize("row", LONG)
 def test_one_member_with_several_wal_files(
@@ -90,7 +90,7 @@ def test_one_member_with_several_wal_files(
     _hold(cases.play(killed(version, "long"), {"m1": [row]}, Random(1), tmp_path), version, *LONG[row])
 
 
-@pytest.mark.rotates(of=13)
+@pytest.mark.rotates
 @pytest.mark.parametrize("version", etcds.VERSIONS)
 def test_a_snap_file_names_the_members(killed: Callable[[str, str], cases.Killed], version: str) -> None:
     """Where every db is torn and the log begins late, the newest .snap still tells who the members are."""

@@ -8,7 +8,7 @@ import pytest
 
 from .world import World, fails_to_start, frozen, thawed
 
-pytestmark = [pytest.mark.etcd, pytest.mark.timeout(1200), pytest.mark.rotates(of=6, together=True)]
+pytestmark = [pytest.mark.etcd, pytest.mark.timeout(1200), pytest.mark.rotates]
 
 REFUSED, MIDWAY = 4, 7
 PHASES = (

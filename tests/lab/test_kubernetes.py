@@ -14,7 +14,7 @@ from . import wrecks
 from .conftest import KUBERNETES
 from .world import MANIFESTS, World, fails_to_start
 
-pytestmark = [pytest.mark.etcd, pytest.mark.timeout(1200), pytest.mark.rotates(of=8, together=True)]
+pytestmark = [pytest.mark.etcd, pytest.mark.timeout(1200), pytest.mark.kubeadm]
 
 DONE, WITH_WARNINGS, REFUSED = 0, 3, 4
 BATCH = 40

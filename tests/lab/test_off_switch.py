@@ -111,7 +111,7 @@ def rounds(world: World, count: int) -> None:
     assert configured(world) == before
 
 
-@pytest.mark.rotates(of=3)
+@pytest.mark.rotates
 @pytest.mark.parametrize(
     "options", [UNITS, *(pytest.param({"engine": name}, id=name) for name in ("docker", "podman"))]
 )
@@ -156,7 +156,7 @@ CUTS = [
 ]
 
 
-@pytest.mark.rotates(of=17)
+@pytest.mark.rotates
 @pytest.mark.parametrize(("command", "kind", "way"), CUTS)
 def test_the_power_fails_in_every_phase(world: World, command: str, kind: str, way: str) -> None:
     """With units."""
@@ -199,7 +199,7 @@ def test_a_clock_is_a_year_behind(up: Up) -> None:
     whole(world)
 
 
-@pytest.mark.costly
+@pytest.mark.kubeadm
 def test_the_operator_is_asked_about_a_drain(up: Up) -> None:
     """A rollout that hangs is pointed out; a no leaves etcd serving, the cluster's name lets it go on."""
     world = up(kubeadm=True, hosts=1)
@@ -226,7 +226,7 @@ def test_the_operator_is_asked_about_a_drain(up: Up) -> None:
 class TestWhatGoesWrong:
     """The rows of one table."""
 
-    pytestmark = pytest.mark.rotates(of=10, together=True)
+    pytestmark = pytest.mark.rotates
 
     def test_a_disk_is_swapped_and_an_address_lost(self, world: World) -> None:
         """Each is caught before anything starts. recover takes the fences over."""
@@ -363,6 +363,7 @@ class TestWhatGoesWrong:
         world.running("node1", "node2", "node3")
         assert world.left_over() == []
 
+    @pytest.mark.kubeadm
     def test_with_kubernetes(self, up: Up) -> None:
         """A kubeconfig that does not work, a drain that never ends, one that does; the cordons are as before, the pods back."""
         world = up(kubeadm=True)
@@ -393,6 +394,7 @@ class TestWhatGoesWrong:
         back = do(world, yes, "startup", "--powered-off=node3", "--ready-timeout=15s", codes=(WARNED,))
         assert any("node node3 is not back" in warning for warning in back["warnings"])
 
+    @pytest.mark.kubeadm
     def test_kubelet_kills_etcd_under_an_alarm(self, up: Up) -> None:
         """With the probe of an older kubeadm. maintain gets it out of that loop."""
         world = up(kubeadm=True, hosts=1)

@@ -12,7 +12,7 @@ from requorum.run.steptype import nothing_to_undo
 
 from .world import Child, World, fails_to_start, frozen, thawed
 
-pytestmark = [pytest.mark.etcd, pytest.mark.timeout(1200), pytest.mark.rotates(of=2, together=True)]
+pytestmark = [pytest.mark.etcd, pytest.mark.timeout(1200), pytest.mark.rotates]
 
 USAGE, PARTLY, UNREACHABLE, MIDWAY = 2, 3, 5, 7
 PHASES = [kind for _, kind, _ in REBUILD if kind not in ("bring tools", "the operator's word")]
@@ -26,7 +26,9 @@ UNDONE = [kind for kind in reversed(PHASES) if kinds.TYPES[kind].undo is not not
 def rows(phases: list[StepKind]) -> list[object]:
     """Each phase on units and on static pods; only pods have images."""
     return [
-        pytest.param(phase, pods, id=f"{phase}-{'static pods' if pods else 'units'}")
+        pytest.param(
+            phase, pods, id=f"{phase}-{'static pods' if pods else 'units'}", marks=[pytest.mark.kubeadm] * pods
+        )
         for pods in (False, True)
         for phase in phases
         if pods or not phase.endswith("images")
@@ -69,7 +71,6 @@ def test_a_host_that_dies_midway_stops_the_run_at_its_barrier(world: World) -> N
     assert world.left_over() == []
 
 
-@pytest.mark.rotates(of=36)
 @pytest.mark.parametrize(("phase", "pods"), rows(PHASES))
 def test_the_power_fails_in_every_phase(up: Callable[..., World], phase: StepKind, pods: bool) -> None:
     """One host loses its power in the middle of a phase, and the run is taken back: everything is as it was. Then all do,
@@ -106,7 +107,6 @@ def _cut_in(world: World, child: Child, phase: str, *hosts: str, operator: bool 
     world.lab.boot(*hosts)
 
 
-@pytest.mark.rotates(of=12)
 @pytest.mark.parametrize(("phase", "pods"), rows(UNDONE))
 def test_the_power_fails_in_every_phase_of_a_rollback(up: Callable[..., World], phase: StepKind, pods: bool) -> None:
     """All hosts and the operator's machine lose their power while a phase of a finished run is taken back, and one host again

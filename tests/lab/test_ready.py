@@ -11,7 +11,7 @@ import pytest
 from . import wrecks
 from .world import World
 
-pytestmark = [pytest.mark.etcd, pytest.mark.timeout(1200), pytest.mark.rotates(of=8, together=True)]
+pytestmark = [pytest.mark.etcd, pytest.mark.timeout(1200), pytest.mark.rotates]
 
 
 def ready(world: World, *codes: int) -> dict[str, Any]:
@@ -44,7 +44,7 @@ def test_harden_restarts_nothing(up: Callable[..., World], engine: str) -> None:
     assert world.lab.ssh("node2", "pgrep -x etcd") == pid
 
 
-@pytest.mark.parametrize("pods", [False, True], ids=["units", "static pods"])
+@pytest.mark.parametrize("pods", [False, pytest.param(True, marks=pytest.mark.kubeadm)], ids=["units", "static pods"])
 def test_the_page_brings_the_cluster_back(up: Callable[..., World], pods: bool) -> None:
     """Without requorum. kubeadm's first host says new, and is restarted for that only when the operator allows it."""
     world = up(kubeadm=pods)

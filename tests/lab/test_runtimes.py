@@ -12,7 +12,7 @@ from requorum.hosts.images import PIN
 from .conftest import KUBERNETES
 from .world import World, fails_to_start, frozen, thawed
 
-pytestmark = [pytest.mark.etcd, pytest.mark.timeout(1200), pytest.mark.rotates(of=6, together=True)]
+pytestmark = [pytest.mark.etcd, pytest.mark.timeout(1200), pytest.mark.kubeadm]
 
 WITH_WARNINGS, REFUSED = 3, 4
 CONFIG = "/var/lib/kubelet/config.yaml"

@@ -9,7 +9,7 @@ from lab.kubespray import SERVICES
 
 from .world import World
 
-pytestmark = [pytest.mark.etcd, pytest.mark.timeout(1200), pytest.mark.rotates(of=4, together=True)]
+pytestmark = [pytest.mark.etcd, pytest.mark.timeout(1200), pytest.mark.rotates]
 
 WARNED = 3
 

@@ -13,7 +13,7 @@ from lab import etcds, kubeadm, podimages
 from . import wrecks
 from .world import MANIFESTS, Picture, World, fails_to_start, frozen, thawed
 
-pytestmark = [pytest.mark.etcd, pytest.mark.timeout(1200), pytest.mark.rotates(of=10, together=True)]
+pytestmark = [pytest.mark.etcd, pytest.mark.timeout(1200), pytest.mark.kubeadm]
 
 DONE, WITH_WARNINGS, REFUSED, MIDWAY = 0, 3, 4, 7
 DISCARD = ("--discard-writes", 1_000_000)

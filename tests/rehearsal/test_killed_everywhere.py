@@ -336,7 +336,7 @@ def attempt(work: Callable[[], list[str]]) -> list[str]:
 
 
 @pytest.mark.slow
-@pytest.mark.rotates(of=8)
+@pytest.mark.rotates
 @pytest.mark.parametrize("chunk", range(CHUNKS))
 @pytest.mark.parametrize("kind", KINDS)
 def test_killed_anywhere_then_resumed(
@@ -360,7 +360,7 @@ def test_killed_anywhere_then_resumed(
 
 
 @pytest.mark.slow
-@pytest.mark.rotates(of=8)
+@pytest.mark.rotates
 @pytest.mark.parametrize("chunk", range(CHUNKS))
 @pytest.mark.parametrize("kind", KINDS)
 def test_rollback_killed_anywhere_then_rolled_back(

@@ -88,7 +88,7 @@ def temp(tmp_path: Path) -> Path:
 
 
 @pytest.mark.slow
-@pytest.mark.rotates(of=4)
+@pytest.mark.rotates
 @pytest.mark.parametrize("scenario", SCENARIOS, ids=lambda scenario: scenario.name)
 def test_three_members(scenario: Scenario, etcd_dir: Path, temp: Path) -> None:
     """Each scenario, on three members of the newest etcd that is claimed."""
@@ -108,7 +108,7 @@ def test_one_member(etcd_dir: Path, temp: Path) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.rotates(of=4)
+@pytest.mark.rotates
 @pytest.mark.parametrize("version", [version for version in etcds.VERSIONS if version != etcds.NEWEST])
 def test_every_version(version: str, temp: Path) -> None:
     """What is rehearsed where nothing is named, on each other version: 3.4 is recovered through a 3.5 etcdutl."""
