@@ -5,6 +5,7 @@ import subprocess
 from pathlib import Path
 
 from requorum.etcdfiles.bolt.bbolt import Bolt
+from requorum.etcdfiles.messages import decode_key_value
 from requorum.etcdfiles.mvcc import dbfile
 from requorum.etcdfiles.mvcc.content import content_of
 from requorum.etcdfiles.mvcc.records import KeysWanted
@@ -38,7 +39,10 @@ def test_what_is_asked_later_is_read_at_once(disks: Path) -> None:
     """A replay of other members' entries asks for keys that the db's own log does not touch."""
     db = str(disks / "m1/data/member/snap/db")
     with Bolt(db) as bolt:
-        key = dbfile.records_at(bolt, dbfile.read_facts(db).last_revision)[0][1].key
+        bucket = bolt.bucket(b"key")
+        assert bucket is not None
+        deleted = {decode_key_value(item.value).key: dbfile.parse_revision(item.key)[2] for item in bolt.items(bucket)}
+    key = next(key for key, gone in deleted.items() if not gone)  # the load may have been cut off at a delete
     readings.expect(db, KeysWanted({key}))
     first = readings.read(db)
     assert key in first.live
