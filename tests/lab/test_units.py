@@ -128,6 +128,20 @@ def test_one_reload_stands_in_the_way(up: Callable[..., World]) -> None:
     )
 
 
+def test_settings_of_an_abandoned_run_do_not_count(up: Callable[..., World]) -> None:
+    """That run had switched the corruption check off for the first start after its rebuild; a start as is must have it."""
+    world = up(hosts=1)
+    (host,) = world.hosts
+    world.write_until_cut()
+    world.no_autostart()
+    world.lab.boot()
+    check = "ETCD_EXPERIMENTAL_INITIAL_CORRUPT_CHECK"
+    world.lab.ssh(host.name, f"echo {check}=false | sudo tee /run/requorum-etcd.service.env")
+    assert world.recover()["verdict"] == "start as is"
+    started = world.lab.ssh(host.name, "sudo cat /proc/$(systemctl show -p MainPID --value etcd)/environ")
+    assert f"{check.lower()}=true" in started.lower().split("\0")
+
+
 def _text(path: Path) -> str:
     return path.read_text() if path.exists() else ""
 

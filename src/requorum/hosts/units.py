@@ -345,8 +345,11 @@ def release(names: Sequence[str], for_now: str = "") -> None:
     :func:`forget` or the next boot."""
     unknown = False
     for unit in show(names):
+        _, env = _prepared(unit.name)
         if for_now:
-            files.write_durably(_prepared(unit.name)[1], for_now.encode(), 0o644)
+            files.write_durably(env, for_now.encode(), 0o644)
+        else:
+            files.remove_made(env)  # of a run that was given up
         unknown |= prepare(unit.name) not in unit.drop_ins  # the host has booted since its fence
     _without_fences(names)
     if unknown:
