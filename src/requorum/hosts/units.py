@@ -7,9 +7,9 @@ fails and ``mask --runtime`` has no effect (measured, systemd 252).
 What several clusters of a host have in common, as kubelet, has a drop-in for each run that needs it stopped: it starts when the
 last of them is gone.
 
-``daemon-reload`` takes seconds on a host with many mounts, as a node with many pods is, so a run's fences share one. With it
-systemd learns where a member's fence and the settings of its first start will lie (:func:`prepare`); from then on each counts
-while its file is there. That they are gone, it is told when the cluster is back (:func:`forget`, :func:`tidy`).
+``daemon-reload`` reads every unit again, so a run's fences share one (adr 34). It tells systemd where a member's fence and
+first-start settings will lie (:func:`prepare`); from then on each is in force while its file is there. The reload that tidies up
+comes when the cluster is back (:func:`forget`, :func:`tidy`).
 """
 
 from __future__ import annotations
@@ -102,7 +102,7 @@ def folder_of(unit: str) -> Path:
 
 
 def _systemctl(*words: str, seconds: float = 30.0) -> str:
-    """It only asks: what systemd was asked for goes on, whether systemctl dies with us or not."""
+    """It need not die with this process: systemd does the work, and killing systemctl cancels none of it."""
     return programs.run(["systemctl", *words], seconds=seconds, env={"LC_ALL": "C"}, tied=False).out
 
 
@@ -253,9 +253,10 @@ def fence(names: Sequence[str], run: str, *, shared: bool = False) -> tuple[Unit
     for unit in units:
         if run not in unit.fences:
             _write_fence(unit, run, f"{_FENCES}-{run}.conf" if shared else FENCE)
-        own = [str(fence.path) for fence in _fences(unit.name) if fence.run == run]
-        own = [path for path in own if shared or Path(path).name != FENCE] + ([] if shared else [prepare(unit.name)])
-        unknown = unknown or not set(own) <= set(unit.drop_ins)
+        needed = {str(fence.path) for fence in _fences(unit.name) if fence.run == run}
+        if not shared:  # the prepared drop-in has the same condition as the fence
+            needed = (needed - {str(folder_of(unit.name) / FENCE)}) | {prepare(unit.name)}
+        unknown = unknown or not needed <= set(unit.drop_ins)
     if unknown:  # also where somebody died between writing a fence and telling systemd
         _reload()
     for unit in units:
@@ -300,7 +301,7 @@ def unfence(names: Sequence[str], runs: Sequence[str] = (), *, reload: bool = Tr
 
 @made_of_parts
 def tidy(names: Sequence[str]) -> None:
-    """Let systemd forget fences that are gone, where it still knows of any: or it warns that the units have changed."""
+    """Reload if systemd still has a fence loaded whose file is gone; until then it warns that the unit has changed."""
     loaded = [Path(path) for unit in show(names) for path in unit.drop_ins]
     if any(path.name.startswith(_FENCES) and not files.there(path) for path in loaded):
         _reload()

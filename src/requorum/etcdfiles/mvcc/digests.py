@@ -21,6 +21,7 @@ _SIZE = 16
 _BLOCK = 64
 """Of sha256, in bytes: the key fills the first one, which is hashed once."""
 _KEY_FIELD, _LONG = 0x0A, 0x80
+"""The protobuf tag of a KeyValue's key, and the least length that takes more than one byte."""
 _FEW_BITS = (1 << 56) - 1
 """What stands for a key here has so many: millions of keys live, and a larger number takes more than 32 bytes."""
 

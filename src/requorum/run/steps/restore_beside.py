@@ -127,7 +127,8 @@ def _audited(context: Context, host: Connection, built: Path) -> Audit:
     inside = [db for db in others if db.host is host and host.call(disks.grown_from, str(built), db.path)]
     with ThreadPoolExecutor(max_workers=1) as pool:
         reading = None if inside else pool.submit(host.call, bench.read, built)
-        audited = audit.audit(audit.Db(name="source", host=host, path=str(built)), others, inside, *context.read_ahead)
+        ahead = next(iter(context.read_ahead), None)  # a run that was resumed has none
+        audited = audit.audit(audit.Db(name="source", host=host, path=str(built)), others, inside, ahead)
         if reading is not None:
             reading.result()
     if audited.differ and not plan.named:

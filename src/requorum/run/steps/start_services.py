@@ -63,7 +63,7 @@ def do(context: Context, host: PlanHost) -> Returned:
 
 
 def _tidied(context: Context, host: PlanHost) -> bool:
-    """Whether a member is unlocked on a host: systemd is told of the fences that went then, when the services are back."""
+    """Whether systemd's reload can be left to the step that unlocks a member on this host."""
     return any(step.kind == "unlock" and host_of(context.plan, step) == host.name for step in context.steps())
 
 
