@@ -97,7 +97,8 @@ def prepare(everything: bool) -> None:
     for minor in walreaders.MODULES:
         walreaders.program_of(minor)
     if os.geteuid() == 0:
-        for wanted in (Options(), Options(kubeadm=True), *(Options(engine=engine) for engine in rootfs.ENGINES)):
+        engines = (Options(engine=engine) for engine in rootfs.ENGINES)
+        for wanted in (Options(), Options(kubeadm=True), Options(clocks=True), *engines):
             Lab.prepare(wanted.checked())
         crictl.built()
         promtool.fetched()

@@ -176,7 +176,7 @@ def test_the_power_fails_in_every_phase_with_kubernetes(up: Up, command: str) ->
         assert cordoned(world) == ["node/node2"]
 
 
-@pytest.mark.costly
+@pytest.mark.rotates
 def test_a_clock_is_a_year_behind(up: Up) -> None:
     """As after an empty battery; chrony has no source, and never sets the kernel's clock."""
     world = up(clocks=True)
@@ -187,7 +187,8 @@ def test_a_clock_is_a_year_behind(up: Up) -> None:
     (root / "etc/faketimerc").write_text("-365d\n")
     (library,) = root.glob("usr/lib/*/faketime/libfaketimeMT.so.1")
     wrapper = root / "usr/local/bin/python3"
-    variables = f"DONT_FAKE_MONOTONIC=1 NO_FAKE_STAT=1 LD_PRELOAD=/{library.relative_to(root)}"
+    # The monotonic clock is shifted too: with that one left alone, libfaketime makes Python's sleep fail with EINVAL.
+    variables = f"DONT_FAKE_MONOTONIC=0 NO_FAKE_STAT=1 LD_PRELOAD=/{library.relative_to(root)}"
     wrapper.write_text(f'#!/bin/sh\n{variables} exec /usr/bin/python3 "$@"\n')
     wrapper.chmod(0o755)
     said = world.requorum("startup", *yes, codes=(REFUSED,)).err
