@@ -3,6 +3,7 @@
 import dataclasses
 import os
 import time
+from collections.abc import Iterable
 from itertools import islice
 from pathlib import Path
 from random import Random
@@ -19,6 +20,9 @@ from requorum.rehearsal import cluster, damage
 from requorum.rehearsal.gateway import Gateway, b64
 from requorum.survey import disks as reading
 
+PUT, TOMBSTONE = 17, 18
+"""How many bytes the key of such a record has."""
+
 
 def log_of(data_dir: Path) -> Log:
     """The log of a member of a young cluster: it reaches back to the beginning."""
@@ -30,12 +34,33 @@ def told(data_dir: Path, log: Log) -> provenance.Provenance:
     return provenance.provenance(dbfile.read_facts(str(data_dir / "member/snap/db")), log, begins_empty=True)
 
 
-def newest_of(db: Path, number: int) -> list[tuple[bytes, bytes]]:
-    """The last records of a db, the newest first: where each stands, and what it is."""
+def newest_of(db: Path) -> list[tuple[int, bytes, bytes]]:
+    """The records of a db, the newest first: the byte at which each begins, its key and its value.
+
+    Searching the file would not do: freed pages hold old copies, and branch pages the keys.
+    """
     with bbolt.Bolt(str(db)) as bolt:
         bucket = bolt.bucket(b"key")
         assert bucket is not None
-        return [(bytes(item.key), bytes(item.value)) for item in islice(bolt.backwards(bucket), number)]
+        return [
+            (page.pgid * bolt.meta.page_size + bytes(page.data).index(key + value), key, value)
+            for page in bolt.leaves(bucket, backwards=True)
+            for key, value in ((bytes(item.key), bytes(item.value)) for item in reversed(bbolt.leaf_items(page)))
+        ]
+
+
+def unseen(data_dir: Path, bits: Iterable[int]) -> list[int]:
+    """Those of these bits of the db that can be flipped without the log's telling, and leave a sound db."""
+    db, log, found = data_dir / "member/snap/db", log_of(data_dir), []
+    raw = db.read_bytes()
+    for bit in bits:
+        at = bit // 8
+        damage.write_at(str(db), at, bytes([raw[at] ^ 1 << bit % 8]))
+        if not told(data_dir, log).why and verify.verify_db(str(db)).sound:
+            found.append(bit)
+        damage.write_at(str(db), at, raw[at : at + 1])
+    assert not told(data_dir, log).why, "of the db as it was nothing is told"
+    return found
 
 
 @pytest.mark.parametrize("name", ["m1", "m2", "m3"])
@@ -59,52 +84,23 @@ def test_a_value_that_was_flipped(disks: Path) -> None:
 def test_bits_of_the_newest_records(disks: Path) -> None:
     """Of a key, of a value, of its lease, of the revisions in it: told by the log, or no sound db any more."""
     data_dir = disks / "m1/data"
-    db, log = data_dir / "member/snap/db", log_of(data_dir)
-    raw, newest = db.read_bytes(), [value for _, value in newest_of(db, 8)]
-    unseen = []
-    for record in [one for one in newest if len(one) > 60][:3]:
-        for place in range(0, len(record) * 8, 41):
-            changed = bytearray(raw)
-            changed[raw.index(record) + place // 8] ^= 1 << place % 8
-            db.write_bytes(changed)
-            if not told(data_dir, log).why and verify.verify_db(str(db)).sound:
-                unseen.append((record, place))
-    assert unseen == []
+    puts = [(at + len(key), value) for at, key, value in newest_of(data_dir / "member/snap/db") if len(key) == PUT]
+    assert len(puts) >= 3
+    assert unseen(data_dir, (bit for at, value in puts[:3] for bit in range(at * 8, (at + len(value)) * 8, 41))) == []
 
 
 def test_every_bit_of_a_revision(disks: Path) -> None:
     """Where a record stands in the db is as little covered by anything as what is in it."""
     data_dir = disks / "m1/data"
-    db, log = data_dir / "member/snap/db", log_of(data_dir)
-    raw = db.read_bytes()
-    key = next(key for key, value in newest_of(db, 20) if len(value) > 60 and len(key) == 17)  # no tombstone's
-    assert raw.count(key) == 1
-    unseen = []
-    for bit in range(len(key) * 8):
-        changed = bytearray(raw)
-        changed[raw.index(key) + bit // 8] ^= 1 << bit % 8
-        db.write_bytes(changed)
-        if not told(data_dir, log).why and verify.verify_db(str(db)).sound:
-            unseen.append(bit)
-    assert unseen == []
+    at = next(at for at, key, _ in newest_of(data_dir / "member/snap/db") if len(key) == PUT)
+    assert unseen(data_dir, range(at * 8, (at + PUT) * 8)) == []
 
 
 def test_every_bit_of_a_delete(disks: Path) -> None:
     """It names a key, and holds nothing else: one of another key leaves what was deleted."""
     data_dir = disks / "m1/data"
-    db, log = data_dir / "member/snap/db", log_of(data_dir)
-    raw = db.read_bytes()
-    key, value = next(
-        (key, value) for key, value in newest_of(db, 200) if len(key) == 18 and raw.count(key + value) == 1
-    )
-    at, unseen = raw.index(key + value), []
-    for bit in range(len(key + value) * 8):
-        changed = bytearray(raw)
-        changed[at + bit // 8] ^= 1 << bit % 8
-        db.write_bytes(changed)
-        if not told(data_dir, log).why and verify.verify_db(str(db)).sound:
-            unseen.append((bit, (key + value)[bit // 8]))
-    assert unseen == []
+    at, key, value = next(record for record in newest_of(data_dir / "member/snap/db") if len(record[1]) == TOMBSTONE)
+    assert unseen(data_dir, range(at * 8, (at + len(key + value)) * 8)) == []
 
 
 @pytest.mark.parametrize("name", ["m1", "m2", "m3"])
