@@ -141,7 +141,9 @@ def kill(
                 _keep(member.data_dir, root / "earlier" / member.name)
             running = cluster.start(found[:members], etcd_dir)
         for _ in range(wal_files - 1):
+            pause, load.pause = load.pause, 0.05  # or thousands of writes come in between, which every case has to read
             _fill_wal_file(found[0])
+            load.pause = pause
             load.wait_for(load.acknowledged + writes // 2, LOAD_SECONDS)
         for _ in range(leaders):
             events.restart_leader(found[:members], running, etcd_dir)

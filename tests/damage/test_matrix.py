@@ -82,19 +82,20 @@ def test_one_member(killed: Callable[[str, str], cases.Killed], version: str, ro
 
 @pytest.mark.rotates
 @pytest.mark.parametrize("version", etcds.VERSIONS)
-@pytest.mark.parametrize("row", LONG)
 def test_one_member_with_several_wal_files(
-    killed: Callable[[str, str], cases.Killed], version: str, row: str, tmp_path: Path
+    killed: Callable[[str, str], cases.Killed], version: str, tmp_path: Path, subtests: pytest.Subtests
 ) -> None:
-    """The same where the log was cut into files."""
-    _hold(cases.play(killed(version, "long"), {"m1": [row]}, Random(1), tmp_path), version, *LONG[row])
+    """The same where the log was cut into files. All of a version take their turn together: such a log takes long to write."""
+    long = killed(version, "long")
+    for number, (row, expected) in enumerate(LONG.items()):
+        with subtests.test(row):
+            (work := tmp_path / str(number)).mkdir()
+            _hold(cases.play(long, {"m1": [row]}, Random(1), work), version, *expected)
+    _a_snap_file_names_the_members(long.members[0].data_dir)
 
 
-@pytest.mark.rotates
-@pytest.mark.parametrize("version", etcds.VERSIONS)
-def test_a_snap_file_names_the_members(killed: Callable[[str, str], cases.Killed], version: str) -> None:
+def _a_snap_file_names_the_members(data_dir: Path) -> None:
     """Where every db is torn and the log begins late, the newest .snap still tells who the members are."""
-    data_dir = killed(version, "long").members[0].data_dir
     newest = snapfile.read_snaps(str(data_dir / "member/snap"))[0][0]
     assert newest.index >= waldir.segments_of(str(data_dir / "member/wal"))[-1].first_index
     facts = dbfile.read_facts(str(data_dir / "member/snap/db"))
