@@ -2,8 +2,8 @@
 
 The tests of a module that are marked ``rotates`` are the rows of one table, and any eight commits in a row run each of them once.
 Those marked ``kubeadm`` take minutes each: they are a table of their own, whatever their module, so that every commit has as many
-of them as the next. A row that is marked ``costly`` takes very long, or needs a long build or a clone, and never has a turn.
-``./dev test --all`` runs all rows of all tables.
+of them as the next. A row that is marked ``costly`` needs a long build or a clone, or repeats another many times, and never
+has a turn. ``./dev test --all`` runs all rows of all tables.
 
 When each row last passed is kept in the user's cache, and printed.
 """

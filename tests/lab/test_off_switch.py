@@ -13,6 +13,7 @@ from lab import ups
 from lab.lab import ROOT
 from requorum.etcdfiles.mvcc import verify
 from requorum.rehearsal.wreck import fingerprint
+from tests.rotation import TURNS
 
 from . import wrecks
 from .test_kubernetes import DEPLOYMENT, WEBHOOK, deploy, works
@@ -163,14 +164,14 @@ def test_the_power_fails_in_every_phase(world: World, command: str, kind: str, w
     cut_in(world, world.yes, command, kind, way)
 
 
-@pytest.mark.costly
-@pytest.mark.parametrize("command", ["shutdown", "startup"])
-def test_the_power_fails_in_every_phase_with_kubernetes(up: Up, command: str) -> None:
-    """One cluster goes through them all, and the node that was cordoned before is the only one that is afterwards."""
+@pytest.mark.kubeadm
+@pytest.mark.parametrize("part", range(TURNS))
+def test_the_power_fails_in_every_phase_with_kubernetes(up: Up, part: int) -> None:
+    """One cluster goes through several, and the node that was cordoned before is the only one that is afterwards."""
     world = up(kubeadm=True)
     world.lab.kubectl("cordon", "node2")
     yes, more = world.yes, [("shutdown", "cordon", "resume"), ("startup", "stop services", "startup")]
-    for cut in (cut for cut in (*more, *CUTS) if cut[0] == command):
+    for cut in [*more, *CUTS][part::TURNS]:
         print(*cut, flush=True)
         cut_in(world, yes, *cut)
         assert cordoned(world) == ["node/node2"]

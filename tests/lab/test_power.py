@@ -1,7 +1,7 @@
 """Hosts that lose their power, again, while they are recovered: nothing starts on half of it, and nothing is lost."""
 
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 
 import pytest
 
@@ -23,14 +23,14 @@ UNDONE = [kind for kind in reversed(PHASES) if kinds.TYPES[kind].undo is not not
 """What a rollback takes back, in its order."""
 
 
-def rows(phases: list[StepKind]) -> list[object]:
+def rows() -> list[object]:
     """Each phase on units and on static pods; only pods have images."""
     return [
         pytest.param(
             phase, pods, id=f"{phase}-{'static pods' if pods else 'units'}", marks=[pytest.mark.kubeadm] * pods
         )
         for pods in (False, True)
-        for phase in phases
+        for phase in PHASES
         if pods or not phase.endswith("images")
     ]
 
@@ -71,10 +71,11 @@ def test_a_host_that_dies_midway_stops_the_run_at_its_barrier(world: World) -> N
     assert world.left_over() == []
 
 
-@pytest.mark.parametrize(("phase", "pods"), rows(PHASES))
+@pytest.mark.parametrize(("phase", "pods"), rows())
 def test_the_power_fails_in_every_phase(up: Callable[..., World], phase: StepKind, pods: bool) -> None:
     """One host loses its power in the middle of a phase, and the run is taken back: everything is as it was. Then all do,
-    every other time the operator's machine as well, and somebody else finishes the run: nothing is lost.
+    every other time the operator's machine as well, and somebody else finishes the run: nothing is lost. Where the phase has
+    something to undo, the power fails in that as well.
     """
     world, turn = up(kubeadm=pods), PHASES.index(phase) + pods
     fails_to_start(world)
@@ -92,6 +93,10 @@ def test_the_power_fails_in_every_phase(up: Callable[..., World], phase: StepKin
         world.whole(world.recover())
     else:
         world.whole(world.end(world.resume_elsewhere(world.run_name(), yes)).answer)
+    if phase in UNDONE:
+        _cut_in_rollback(world, yes, phase, world.hosts[(UNDONE.index(phase) + pods) % 3].name)
+        assert world.picture() == before
+        assert world.left_over() == []
 
 
 def _cut_in(world: World, child: Child, phase: str, *hosts: str, operator: bool = False, event: str = "begin") -> None:
@@ -107,30 +112,22 @@ def _cut_in(world: World, child: Child, phase: str, *hosts: str, operator: bool 
     world.lab.boot(*hosts)
 
 
-@pytest.mark.parametrize(("phase", "pods"), rows(UNDONE))
-def test_the_power_fails_in_every_phase_of_a_rollback(up: Callable[..., World], phase: StepKind, pods: bool) -> None:
+def _cut_in_rollback(world: World, yes: Sequence[str], phase: StepKind, host: str) -> None:
     """All hosts and the operator's machine lose their power while a phase of a finished run is taken back, and one host again
-    while somebody else goes on: in the end everything is as it was.
+    while somebody else goes on, to the end.
     """
-    world, turn = up(kubeadm=pods), UNDONE.index(phase) + pods
-    fails_to_start(world)
-    before, yes = world.picture(), world.yes
-    world.recover()
     back = ["rollback", world.run_name(), "--take-over", "--discard-writes", 1_000_000, *yes]
     _cut_in(world, world.start(*back), phase, operator=True, event="undone")
     world.another_machine()
     again = world.start(*back)
     if again.reaches(phase, "undone"):  # else all hosts had come so far when the power went
-        _cut_in(world, again, phase, world.hosts[turn % 3].name, event="undone")
+        _cut_in(world, again, phase, host, event="undone")
     else:
         world.end(again)
     world.requorum(*back, codes=(0, USAGE))  # it may have been at its end
-    assert world.picture() == before
-    assert world.left_over() == []
 
 
-@pytest.mark.costly
-@pytest.mark.timeout(3600)
+@pytest.mark.kubeadm
 def test_one_run_through_all_power_cuts(up: Callable[..., World]) -> None:
     """Static pods. Everything loses its power in each phase of one run, and then of its rollback: what a cut leaves behind is
     still there at the next."""
