@@ -56,6 +56,7 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
 
     Several workers get the tests in an order that keeps both the processor and the waiting busy: all but the last begin
     with whole modules of those that mostly wait. What is quick comes last, and is taken over by whoever has nothing left.
+    The clusters that kubeadm makes go to one worker: on two cores, each of three at once takes twice as long.
     """
     for item in items:
         if "etcd_dir" in getattr(item, "fixturenames", ()):
@@ -68,15 +69,17 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
 def _dealt(items: list[pytest.Item], workers: int) -> list[pytest.Item]:
     """The tests in the order in which xdist cuts them into one equal piece for each worker."""
     modules: dict[str, list[pytest.Item]] = {}
+    pieces: list[list[pytest.Item]] = [[] for _ in range(workers)]
     quick = []
     for item in items:
-        if item.nodeid.startswith(MOSTLY_WAITING):
+        if item.get_closest_marker("kubeadm"):
+            pieces[0].append(item)
+        elif item.nodeid.startswith(MOSTLY_WAITING):
             modules.setdefault(item.nodeid.partition("::")[0], []).append(item)
         else:
             quick.append(item)
-    pieces: list[list[pytest.Item]] = [[] for _ in range(workers)]
     for module in sorted(modules.values(), key=len, reverse=True):
-        min(pieces[:-1], key=len).extend(module)
+        min(pieces[1:-1] or pieces[-1:], key=len).extend(module)
     size, rest = len(items) // workers, iter(quick)
     for piece in pieces:
         piece.extend(itertools.islice(rest, max(size - len(piece), 0)))

@@ -99,6 +99,7 @@ def test_live_data_fills_the_quota(requorum: Requorum, made: Make) -> None:
     assert "set quota-backend-bytes to" in report["warnings"][0]
 
 
+@pytest.mark.rotates
 def test_corrupt_leads_to_member_replace(requorum: Requorum, made: Make) -> None:
     """The member that differs is named, whoever raised the alarm; what the hint says ends it."""
     live = named(made(0, 0, 0))

@@ -423,6 +423,7 @@ def test_a_cluster_that_is_not_healthy(requorum: Requorum, live: Cluster) -> Non
     assert len(do(requorum, live, "startup")["proof"]["rows"]) == 3
 
 
+@pytest.mark.rotates
 def test_bad_words_and_a_second_shutdown(requorum: Requorum, made: Make, on_terminal: Ask) -> None:
     """None of them stops anything; of the snapshots of many shutdowns three stay."""
     live = written(made(0))

@@ -328,6 +328,7 @@ def test_a_member_that_moved_joins_by_itself(requorum: Requorum, three: Cluster)
     assert "member update" in requorum("check", "-i", three.inventory, code=3).out
 
 
+@pytest.mark.rotates
 def test_a_member_that_moved_and_must_be_sent_a_snapshot(requorum: Requorum, three: Cluster) -> None:
     """The others went on without it, past what their logs still hold: a leader has to reach it, so the run makes it known."""
     for member in three.members:

@@ -4,6 +4,8 @@ import json
 from pathlib import Path
 from random import Random
 
+import pytest
+
 from requorum.rehearsal import cluster, damage, wreck
 
 from . import clusters
@@ -30,6 +32,7 @@ def test_members_that_differ(requorum: Requorum, three: Cluster) -> None:
     assert f"requorum member replace {other.name}" in ended.out
 
 
+@pytest.mark.rotates
 def test_two_of_five_join_anew(requorum: Requorum, etcd_dir: Path, tmp_path: Path) -> None:
     """The last proof is of all five: none of them is said not to serve."""
     five = clusters.crash(tmp_path / "five", 5, etcd_dir, "five", 100)

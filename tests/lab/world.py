@@ -12,6 +12,7 @@ from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
+from functools import lru_cache
 from pathlib import Path
 from typing import Any
 
@@ -511,7 +512,11 @@ def thawed(child: Child) -> None:
 def lines_of(state: Path) -> list[dict[str, Any]]:
     """The whole lines of all journals in a state folder."""
     raw = b"".join(path.read_bytes() for path in sorted(state.glob("runs/*/journal.jsonl")))
-    return [json.loads(line) for line in raw[: raw.rfind(b"\n") + 1].splitlines()]
+    return [_parsed(line) for line in raw[: raw.rfind(b"\n") + 1].splitlines()]
+
+
+_parsed = lru_cache(maxsize=4096)(json.loads)
+"""Whoever waits for a step reads the journal two hundred times a second."""
 
 
 def work_of(folder: Path) -> Path:

@@ -98,6 +98,7 @@ def test_three_members(scenario: Scenario, etcd_dir: Path, temp: Path) -> None:
 
 @pytest.mark.slow
 @pytest.mark.timeout(1200)
+@pytest.mark.rotates
 def test_one_member(etcd_dir: Path, temp: Path) -> None:
     """A cluster of one is first class: every scenario that needs no other member, in one go."""
     report = rehearse("--all", "--members", "1", etcd_dir=etcd_dir, temp=temp)
@@ -118,6 +119,7 @@ def test_every_version(version: str, temp: Path) -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.rotates
 def test_a_fresh_machine(temp: Path) -> None:
     """Without any etcd on the machine, the one that PyPI has is rehearsed on: several scenarios in one go, among them one
     whose restore would raise the revision, which its etcdutl cannot do."""
