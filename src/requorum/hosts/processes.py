@@ -219,10 +219,11 @@ def stop_holders(folders: Sequence[Path], grace: float = STOP_SECONDS / 2) -> tu
 
     Raises RequorumError when what holds them is no etcd, cannot be seen, or does not end.
     """
-    deadline = time.monotonic() + STOP_SECONDS
+    deadline = float("inf")
     signalled: dict[int, float] = {}
     ending: set[int] = set()
     while True:
+        late = time.monotonic() > deadline  # a look may itself take that long: by the shell, on a busy host
         running = holders_of(list(folders))
         # etcd closes its files a second before its ports, and behind a fence its command line no longer leads to them.
         ending = {pid for pid in ending if any(thread.state not in "ZX" for thread in threads_of(pid))}
@@ -244,7 +245,8 @@ def stop_holders(folders: Sequence[Path], grace: float = STOP_SECONDS / 2) -> tu
                 signal_to(pid, signal.SIGTERM)
             elif signalled[pid] + grace < time.monotonic():
                 signal_to(pid, signal.SIGKILL)
-        if time.monotonic() > deadline:
+        deadline = min(deadline, time.monotonic() + STOP_SECONDS)
+        if late:
             raise RequorumError(
                 f"etcd (pid {min(ending) if ending else running[0].pid}) does not end within {STOP_SECONDS:.0f} s",
                 hint="no signal ends what waits for a disk: look at that host's disk (dmesg), or power the host off",
@@ -295,9 +297,9 @@ def stop_commands(
     """
     wanted = {tuple(line) for line in lines}
     began: dict[int, float] = {}
-    deadline = time.monotonic() + STOP_SECONDS
+    deadline = float("inf")
     while True:
-        now = time.monotonic()
+        late = time.monotonic() > deadline
         running = [
             command
             for command in commands()
@@ -305,10 +307,12 @@ def stop_commands(
         ]
         if not running:
             return tuple(began)
-        if now > deadline:
+        if late:
             raise RequorumError(
                 f"{running[0].words[0]} (pid {running[0].pid}) does not end within {STOP_SECONDS:.0f} s"
             )
+        now = time.monotonic()
+        deadline = min(deadline, now + STOP_SECONDS)
         for pid in (command.pid for command in running):
             if pid not in began:
                 began[pid] = now

@@ -208,7 +208,10 @@ _FINISH = (
 _HOLDERS = (
     'for d in "$@"; do for s in "" /member /member/snap /member/wal; do '
     'set -- "$@" "$(readlink -m -- "$d$s")"; done; shift; done; '
-    'for p in /proc/[0-9]*; do for fd in "$p"/fd/*; do t=$(readlink "$fd" 2>/dev/null) || continue; hit=; '
+    # One program for each process, not for each of its files; where that says nothing, they are looked at one by one.
+    'for p in /proc/[0-9]*; do all=$(readlink "$p"/fd/* 2>/dev/null); hit=; '
+    'for d in "$@"; do case "$all" in ""|*"$d"/*) hit=1;; esac; done; [ "$hit" ] || continue; '
+    'for fd in "$p"/fd/*; do [ -h "$fd" ] || continue; t=$(readlink "$fd" 2>/dev/null) || continue; hit=; '
     'for d in "$@"; do case "$t" in "$d"/*) hit=1;; esac; done; [ "$hit" ] || continue; '
     'f=$(sed -n \'s/^flags:.*\\(.\\)$/\\1/p\' "$p/fdinfo/${fd##*/}" 2>/dev/null); case "$f" in 1|2) '
     'c=$(tr "\\000" " " < "$p/cmdline"); [ "$c" ] || c=$(cat "$p/comm" 2>/dev/null); '
