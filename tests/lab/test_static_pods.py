@@ -3,15 +3,17 @@
 import io
 import json
 import tarfile
+import time
 from collections.abc import Callable
 
 import pytest
 from ruamel.yaml import YAML
 
 from lab import etcds, kubeadm, podimages
+from requorum.proof.prove import GRACE_SECONDS
 
 from . import wrecks
-from .world import MANIFESTS, Picture, World, fails_to_start, frozen, thawed
+from .world import MANIFESTS, Child, Picture, World, fails_to_start, frozen, thawed
 
 pytestmark = [pytest.mark.etcd, pytest.mark.timeout(1200), pytest.mark.kubeadm]
 
@@ -205,8 +207,21 @@ def test_what_keeps_a_pod_from_starting_is_said_before_anything_is_moved(pods: W
     assert "node2 could not start: its pod runs as user 999, who may not write to /var/lib/etcd" in ended.err
     assert pods.fingerprints() == before
     pods.lab.ssh("node2", "chown -R 999 /var/lib/etcd /etc/kubernetes/pki/etcd")
-    pods.whole(pods.requorum("resume", pods.run_name(), *yes, "-o", "json").answer)
+    child = pods.start("resume", pods.run_name(), *yes, "-o", "json")
+    _runtime_is_late(pods, child, "node2")
+    pods.whole(pods.end(child).answer)
     assert (pods.disk("node2").db.stat().st_uid, pods.disk("node1").db.stat().st_uid) == (999, 0)
+
+
+def _runtime_is_late(pods: World, child: Child, host: str) -> None:
+    """kubelet ends for want of its runtime just when the pod is waited for, and systemd starts it again."""
+    child.wait_for_step("prove")
+    frozen(child)
+    pods.lab.ssh(host, "systemctl stop kubelet containerd; pkill -KILL -x etcd; systemctl start kubelet")
+    pods.wait(lambda: "auto-restart" in pods.lab.ssh(host, "systemctl show -p SubState kubelet"), "kubelet ends")
+    thawed(child)
+    time.sleep(GRACE_SECONDS + 5)
+    pods.lab.ssh(host, "systemctl start containerd")
 
 
 def test_a_saved_snapshot_alone_is_enough(up: Callable[..., World]) -> None:

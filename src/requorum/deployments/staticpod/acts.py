@@ -30,6 +30,8 @@ PROBED_SECONDS = 15.0
 """So long after a start nobody asks whether kubelet ends the container for its probe."""
 LATE_SECONDS = 90.0
 """A pod that has not started by then has a reason; after a power cut it may take 50 s (measured)."""
+NO_RUNTIME = "validate service connection"
+"""What kubelet ends with when its runtime does not answer yet, as on a busy host that has just booted."""
 STARTS_AT_ONCE = True
 
 
@@ -327,7 +329,11 @@ def dead(host: Connection, deployment: StaticPodDeployment, folders: Sequence[Pa
     if running:
         return ""
     if not unit.main_pid:
-        return f"{kubelet.UNIT} is {unit.active} ({unit.sub}): {host.call(units.last_words, kubelet.UNIT)}"
+        words = host.call(units.last_words, kubelet.UNIT)
+        tries_again = unit.active == "activating" and NO_RUNTIME in words
+        if tries_again and min(age, host.call(processes.age_of, 1)) < LATE_SECONDS:
+            return ""
+        return f"{kubelet.UNIT} is {unit.active} ({unit.sub}): {words}"
     reason = host.call(podlogs.last_words, *names, age)
     if reason or age < LATE_SECONDS:
         return reason
