@@ -1,6 +1,6 @@
 """Slow tables rotate: at each commit a part of their rows is run, at the next another.
 
-The tests of a module that are marked ``rotates`` are the rows of one table, and any eight commits in a row run each of them once.
+The tests of a module that are marked ``rotates`` are the rows of one table, and any twelve commits in a row run each once.
 Those marked ``kubeadm`` take minutes each: they are a table of their own, whatever their module, so that every commit has as many
 of them as the next. A row that is marked ``costly`` needs a long build or a clone, or repeats another many times, and never
 has a turn. ``./dev test --all`` runs all rows of all tables.
@@ -22,7 +22,7 @@ import pytest
 from lab import rootfs
 
 ROOT = Path(__file__).parent.parent
-TURNS = 8
+TURNS = 12
 """In so many commits every row has had its turn."""
 COSTLY = " (costly)"
 
@@ -60,7 +60,7 @@ def waiting(table: str, rows: Sequence[str], at: int) -> set[str]:
     """The rows of a table whose turn it is not at a commit.
 
     Each table begins at a turn of its own, or the small ones would all be run by the same commits. Each round of rows begins
-    a turn later than the one before, or a table over the eight versions of etcd would give a commit one of them only.
+    a turn later than the one before, or a table over the versions of etcd would give a commit the same few of them.
     """
     if table.endswith(COSTLY):
         return set(rows)

@@ -13,7 +13,6 @@ from lab import ups
 from lab.lab import ROOT
 from requorum.etcdfiles.mvcc import verify
 from requorum.rehearsal.wreck import fingerprint
-from tests.rotation import TURNS
 
 from . import wrecks
 from .test_kubernetes import DEPLOYMENT, WEBHOOK, deploy, works
@@ -155,6 +154,8 @@ CUTS = [
     *(("shutdown", kind, ("resume", "rollback", "startup")[number % 3]) for number, kind in enumerate(OFF)),
     *(("startup", kind, ("resume", "startup")[number % 2]) for number, kind in enumerate(ON)),
 ]
+PARTS = 8
+"""With Kubernetes a cut takes a minute or two: so many clusters share them."""
 
 
 @pytest.mark.rotates
@@ -165,13 +166,13 @@ def test_the_power_fails_in_every_phase(world: World, command: str, kind: str, w
 
 
 @pytest.mark.kubeadm
-@pytest.mark.parametrize("part", range(TURNS))
+@pytest.mark.parametrize("part", range(PARTS))
 def test_the_power_fails_in_every_phase_with_kubernetes(up: Up, part: int) -> None:
     """One cluster goes through several, and the node that was cordoned before is the only one that is afterwards."""
     world = up(kubeadm=True)
     world.lab.kubectl("cordon", "node2")
     yes, more = world.yes, [("shutdown", "cordon", "resume"), ("startup", "stop services", "startup")]
-    for cut in [*more, *CUTS][part::TURNS]:
+    for cut in [*more, *CUTS][part::PARTS]:
         print(*cut, flush=True)
         cut_in(world, yes, *cut)
         assert cordoned(world) == ["node/node2"]
