@@ -19,7 +19,6 @@ from requorum.rehearsal import cluster
 from requorum.rehearsal.cluster import Member
 from requorum.rehearsal.gateway import Gateway
 from requorum.rehearsal.load import Load
-from tests import rotation
 from tests.limits import patient
 
 settings.register_profile("ci", derandomize=True, print_blob=True)
@@ -41,14 +40,7 @@ MOSTLY_WAITING = ("tests/lab/", "tests/rehearsal/")
 
 def pytest_addoption(parser: pytest.Parser) -> None:
     """How much is drawn where a test draws as much as it is given time for."""
-    parser.addoption("--rotate", action="store_true", help="of slow tables the rows whose turn it is at this commit")
-    parser.addoption("--rows", action="store_true", help="list those rows, and when each last passed on this machine")
     parser.addoption("--wal-histories", default="300", help="random logs that are read for each minor version of etcd")
-
-
-def pytest_configure(config: pytest.Config) -> None:
-    """Slow tables rotate."""
-    config.pluginmanager.register(rotation.Rotation())
 
 
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:

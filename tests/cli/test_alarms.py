@@ -89,7 +89,7 @@ def recovered(requorum: Requorum, full: Cluster) -> Ended:
     return done
 
 
-@pytest.mark.rotates
+@pytest.mark.slow
 @pytest.mark.parametrize("version", etcds.VERSIONS)
 def test_history_fills_the_quota(version: str, requorum: Requorum, made: Make) -> None:
     """The same keys, written again and again; and one log is damaged. It is compacted, and the quota stays what it was. The

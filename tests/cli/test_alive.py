@@ -64,7 +64,7 @@ def _kinds(told: dict[str, Any]) -> set[tuple[str, str]]:
     return {(finding["subject"], re.sub("[0-9]+", "#", finding["text"])) for finding in findings}
 
 
-@pytest.mark.rotates
+@pytest.mark.slow
 def test_three_healthy_members_under_load(requorum: Requorum, three: Cluster) -> None:
     """What is read while it is written is no damage, and members that are asked one after the other do not differ: every
     time, whatever is asked."""
@@ -177,7 +177,7 @@ def test_a_supervisor_that_restarts_a_broken_member(requorum: Requorum, one: Clu
     assert one.configs() == configs
 
 
-@pytest.mark.rotates
+@pytest.mark.slow
 def test_a_supervisor_on_the_last_member_of_three(requorum: Requorum, three: Cluster) -> None:
     """One lone member runs without a leader under a supervisor, its disk the only one left: fenced and rebuilt.
 

@@ -22,7 +22,7 @@ from . import clusters, originals
 from .clusters import Cluster
 from .process import Requorum, wait_until
 
-pytestmark = pytest.mark.rotates
+pytestmark = pytest.mark.slow
 
 Copies = Callable[[Cluster], Cluster]
 

@@ -13,7 +13,7 @@ from requorum.rehearsal import wreck
 from .clusters import Cluster
 from .process import Requorum
 
-pytestmark = pytest.mark.rotates
+pytestmark = pytest.mark.slow
 
 
 def _replace(path: Path, content: bytes) -> None:

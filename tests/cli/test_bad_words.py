@@ -14,7 +14,7 @@ from .clusters import Cluster
 from .process import Requorum
 from .test_bad_disks import BAD
 
-pytestmark = pytest.mark.rotates
+pytestmark = pytest.mark.slow
 
 
 @pytest.mark.parametrize("kind", BAD)

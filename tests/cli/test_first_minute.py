@@ -11,7 +11,7 @@ from lab.programs import path_of_operator, run
 DEV = Path(__file__).parents[2] / "dev"
 
 
-@pytest.mark.rotates
+@pytest.mark.slow
 def test_running_needs_no_tool_of_a_developer(tmp_path: Path, crashed: Path) -> None:
     """It shows how far it has come, and the second time there is nothing to show."""
     env = {**os.environ, "REQUORUM_VENV": str(tmp_path / "venv"), "PATH": path_of_operator()}

@@ -67,7 +67,7 @@ ASK = {
 }
 
 
-@pytest.mark.rotates
+@pytest.mark.slow
 @pytest.mark.parametrize("shell", ASK)
 def test_completion(requorum: Requorum, one: Cluster, shell: str) -> None:
     """Runs, hosts, members and sources, in each real shell; the hosts of this inventory do not exist."""

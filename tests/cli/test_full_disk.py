@@ -34,7 +34,7 @@ def _room(cluster: Cluster, size: int) -> None:
     subprocess.run(["mount", "-o", options, cluster.mounts[0]], check=True, capture_output=True, timeout=10)
 
 
-@pytest.mark.rotates
+@pytest.mark.slow
 @pytest.mark.parametrize("free", [0, 4 * PAGE, 6 * PAGE, 8 * PAGE, MB, 70 * MB])
 def test_a_disk_with_little_room(requorum: Requorum, one: Cluster, free: int) -> None:
     """However little is free when the run begins: it fails or stops, nothing is lost, and with room it finishes."""

@@ -80,7 +80,7 @@ def test_an_etcd_that_was_stopped(requorum: Requorum, one: Cluster) -> None:
     assert one.revision() > 100
 
 
-@pytest.mark.rotates
+@pytest.mark.slow
 def test_an_etcd_whose_disk_does_not_answer(requorum: Requorum, one: Cluster) -> None:
     """It waits in a state that no signal ends: that is said, and once the disk answers the run goes on."""
     disk, image = one.root / "disk", one.root / "disk.img"
@@ -104,7 +104,7 @@ def test_an_etcd_whose_disk_does_not_answer(requorum: Requorum, one: Cluster) ->
     assert one.revision() > 100
 
 
-@pytest.mark.rotates
+@pytest.mark.slow
 def test_a_hash_that_takes_long_does_not_hang(requorum: Requorum, one: Cluster, tmp_path: Path) -> None:
     """etcd reads its whole db for it: with gigabytes that takes longer than any other answer may."""
     folder = tmp_path / "programs"

@@ -10,7 +10,7 @@ import pytest
 
 from .process import argv
 
-pytestmark = pytest.mark.rotates
+pytestmark = pytest.mark.slow
 
 MEMORY = 2 << 30
 """Address space for requorum, in bytes; a survey takes less than a quarter of it."""

@@ -36,7 +36,7 @@ def term(live: Cluster) -> int:
     return waldir.read_log(str(live.data / "member/wal"), live=True).last[0]
 
 
-@pytest.mark.rotates
+@pytest.mark.slow
 @pytest.mark.parametrize("version", etcds.VERSIONS)
 def test_history_fills_the_quota(version: str, requorum: Requorum, made: Make) -> None:
     """What fills it is named by kind; the leader goes last; writes are taken again."""
@@ -60,7 +60,7 @@ def test_history_fills_the_quota(version: str, requorum: Requorum, made: Make) -
     put(full.first, "/after")
 
 
-@pytest.mark.rotates
+@pytest.mark.slow
 @pytest.mark.parametrize("version", etcds.VERSIONS)
 def test_compacted_by_hand_to_the_newest(version: str, requorum: Requorum, made: Make) -> None:
     """As etcd's own recipe begins; and one member was restarted since. No write can move the revision on."""
@@ -75,7 +75,7 @@ def test_compacted_by_hand_to_the_newest(version: str, requorum: Requorum, made:
     assert do(requorum, full, "startup")["as_certified"]
 
 
-@pytest.mark.rotates
+@pytest.mark.slow
 def test_a_learner_comes_first(requorum: Requorum, made: Make) -> None:
     """It is asked nothing about the cluster, and who cannot make room on it says so."""
     live = written(made(0, 0))
@@ -99,7 +99,7 @@ def test_live_data_fills_the_quota(requorum: Requorum, made: Make) -> None:
     assert "set quota-backend-bytes to" in report["warnings"][0]
 
 
-@pytest.mark.rotates
+@pytest.mark.slow
 def test_corrupt_leads_to_member_replace(requorum: Requorum, made: Make) -> None:
     """The member that differs is named, whoever raised the alarm; what the hint says ends it."""
     live = named(made(0, 0, 0))
@@ -141,7 +141,7 @@ def test_a_host_that_slept_and_a_db_that_grows(requorum: Requorum, made: Make) -
     assert "1 of 1 voters" in found["quorum-margin"]
 
 
-@pytest.mark.rotates
+@pytest.mark.slow
 @pytest.mark.parametrize("version", etcds.VERSIONS)
 def test_members_that_stood_still(version: str, requorum: Requorum, made: Make) -> None:
     """No clock tells; etcd's own log does."""
@@ -163,7 +163,7 @@ def test_an_old_backup(requorum: Requorum, made: Make) -> None:
     assert findings(requorum, live)["backup"].startswith("warning: last backup: 30 days ago")
 
 
-@pytest.mark.rotates
+@pytest.mark.slow
 @pytest.mark.parametrize("stranger", ["an impostor", "a zombie"])
 def test_strangers(stranger: str, requorum: Requorum, made: Make, tmp_path: Path) -> None:
     """Another etcd listens in a member's place; or a member is removed while it hears nothing."""

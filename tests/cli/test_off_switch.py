@@ -110,7 +110,7 @@ def certificate_of(member: Member) -> Path:
     return Path(f"{member.data_dir}.requorum/power-off.json")
 
 
-@pytest.mark.rotates
+@pytest.mark.slow
 @pytest.mark.parametrize("version", etcds.VERSIONS)
 def test_off_and_on(version: str, requorum: Requorum, made: Make) -> None:
     """The certificate says what the files hold, although leases are running out; no configuration changes."""
@@ -130,7 +130,7 @@ def test_off_and_on(version: str, requorum: Requorum, made: Make) -> None:
     assert "last power-off certificate" in requorum("check", "-i", live.inventory, code=3, answers=True).out
 
 
-@pytest.mark.rotates
+@pytest.mark.slow
 def test_a_writer_that_cannot_be_shut_out(requorum: Requorum, live: Cluster) -> None:
     """It is said, and none of its acknowledged writes is lost."""
     urls = {member.name: member.client_url for member in live.members}
@@ -167,7 +167,7 @@ CHANGES: dict[str, Callable[[Cluster], object]] = {
 }
 
 
-@pytest.mark.rotates
+@pytest.mark.slow
 @pytest.mark.parametrize("said", CHANGES)
 def test_a_disk_changes_while_it_is_off(said: str, requorum: Requorum, live: Cluster) -> None:
     """Nothing starts, and recover takes the fences over."""
@@ -184,7 +184,7 @@ def test_a_disk_changes_while_it_is_off(said: str, requorum: Requorum, live: Clu
     put(live.members[1], "/after")
 
 
-@pytest.mark.rotates
+@pytest.mark.slow
 def test_two_disks_are_mixed_up(requorum: Requorum, live: Cluster, tmp_path: Path) -> None:
     """Nothing needs a rebuild, and the hint says so."""
 
@@ -201,7 +201,7 @@ def test_two_disks_are_mixed_up(requorum: Requorum, live: Cluster, tmp_path: Pat
     assert do(requorum, live, "startup")["as_certified"]
 
 
-@pytest.mark.rotates
+@pytest.mark.slow
 def test_every_disk_is_set_back(requorum: Requorum, live: Cluster, tmp_path: Path) -> None:
     """With their older certificates and their logs, as virtual machines are: only the operator's copy tells."""
     do(requorum, live, "shutdown")
@@ -218,7 +218,7 @@ def test_every_disk_is_set_back(requorum: Requorum, live: Cluster, tmp_path: Pat
     assert not do(requorum, live, "startup", "--force")["as_certified"]
 
 
-@pytest.mark.rotates
+@pytest.mark.slow
 def test_a_disk_is_set_back_beside_a_quorum(requorum: Requorum, live: Cluster, tmp_path: Path) -> None:
     """It is not started, by a second startup either."""
     do(requorum, live, "shutdown")
@@ -232,7 +232,7 @@ def test_a_disk_is_set_back_beside_a_quorum(requorum: Requorum, live: Cluster, t
     assert running(live) == ["m2", "m3"]
 
 
-@pytest.mark.rotates
+@pytest.mark.slow
 def test_certificates_that_do_not_count_and_a_wrong_clock(requorum: Requorum, live: Cluster) -> None:
     """Another cluster's, an older one, and one that is none are named. A clock a year before the shutdown starts nothing."""
     own = do(requorum, live, "shutdown")["certificate"]
@@ -248,14 +248,14 @@ def test_certificates_that_do_not_count_and_a_wrong_clock(requorum: Requorum, li
         assert said in warning
 
 
-@pytest.mark.rotates
+@pytest.mark.slow
 def test_after_a_plain_power_cut(requorum: Requorum, three: Cluster) -> None:
     """A start as is, with a recovery's precautions."""
     back = do(requorum, three, "startup")
     assert (back["recovery"]["verdict"], back["certificate"], len(running(three))) == ("start as is", None, 3)
 
 
-@pytest.mark.rotates
+@pytest.mark.slow
 @pytest.mark.parametrize("count", [1, 3])
 def test_the_power_fails_as_etcd_opens_its_log(count: int, requorum: Requorum, live: Cluster) -> None:
     """It has cut the file behind the last record, and not yet reserved the room again."""
@@ -269,7 +269,7 @@ def test_the_power_fails_as_etcd_opens_its_log(count: int, requorum: Requorum, l
     assert do(requorum, live, "startup")["as_certified"]
 
 
-@pytest.mark.rotates
+@pytest.mark.slow
 def test_a_recovery_is_taken_back(requorum: Requorum, made: Make) -> None:
     """The certificate holds again."""
     live = written(made(0))
@@ -279,7 +279,7 @@ def test_a_recovery_is_taken_back(requorum: Requorum, made: Make) -> None:
     assert do(requorum, live, "startup")["as_certified"]
 
 
-@pytest.mark.rotates
+@pytest.mark.slow
 def test_a_cluster_with_users(requorum: Requorum, live: Cluster) -> None:
     """Nobody may compare the members; their disks are certified all the same."""
     live.call("/v3/auth/user/add", name="root", password="secret")
@@ -292,7 +292,7 @@ def test_a_cluster_with_users(requorum: Requorum, live: Cluster) -> None:
     assert len(running(live)) == 3
 
 
-@pytest.mark.rotates
+@pytest.mark.slow
 def test_a_supervisor_starts_it_again(requorum: Requorum, made: Make) -> None:
     """Its host is not called safe, unless it is held."""
     live = written(made(0))
@@ -308,7 +308,7 @@ def test_a_supervisor_starts_it_again(requorum: Requorum, made: Make) -> None:
     assert running(live) == []
 
 
-@pytest.mark.rotates
+@pytest.mark.slow
 def test_what_is_under_way(requorum: Requorum, made: Make) -> None:
     """A member that runs a newer etcd, and a learner that has not started."""
     live = written(made(0, 0, 0, version="3.5.21"))
@@ -320,7 +320,7 @@ def test_what_is_under_way(requorum: Requorum, made: Make) -> None:
     assert "the members run etcd 3.5.21, 3.5.30" in said
 
 
-@pytest.mark.rotates
+@pytest.mark.slow
 def test_nobody_typed_startup(requorum: Requorum, live: Cluster) -> None:
     """The cluster booted, and a member was replaced: the old certificate binds it no more, and the old run lifts no new hold."""
     old = do(requorum, live, "shutdown")["run"]
@@ -331,7 +331,7 @@ def test_nobody_typed_startup(requorum: Requorum, live: Cluster) -> None:
     assert do(requorum, live, "startup")["as_certified"]
 
 
-@pytest.mark.rotates
+@pytest.mark.slow
 def test_a_member_serves_on_a_damaged_log(requorum: Requorum, live: Cluster) -> None:
     """Once stopped it would never start. It is replaced first, and not stopped for that unasked."""
     wait_until(lambda: dbfile.read_facts(str(live.db)).revision > 10, "its db has the writes")
@@ -345,14 +345,14 @@ def test_a_member_serves_on_a_damaged_log(requorum: Requorum, live: Cluster) -> 
     assert not do(requorum, live, "shutdown")["certificate"]["doubts"]
 
 
-@pytest.mark.rotates
+@pytest.mark.slow
 def test_a_peer_url_is_stale(requorum: Requorum, live: Cluster) -> None:
     """The connections that stand hide it, until they end."""
     change_members(live, live.first, "updated", "update", id_of(live.members[2]), "--peer-urls=http://127.0.0.1:1")
     assert "would look for m3 at http://127.0.0.1:1" in do(requorum, live, "shutdown", code=4)
 
 
-@pytest.mark.rotates
+@pytest.mark.slow
 def test_a_member_was_damaged_before(requorum: Requorum, live: Cluster) -> None:
     """The certificate knows, so it keeps nobody else off."""
     processes.stop_holders([live.members[2].data_dir])
@@ -363,7 +363,7 @@ def test_a_member_was_damaged_before(requorum: Requorum, live: Cluster) -> None:
     assert (child.returncode in (0, 3), running(live)[:2]) == (True, ["m1", "m2"]), err
 
 
-@pytest.mark.rotates
+@pytest.mark.slow
 def test_the_login_ends_under_a_time_limit(requorum: Requorum, made: Make) -> None:
     """It goes on; a check tells of a shutdown that is half done, and of one that is whole."""
     live = written(made(0))
@@ -375,7 +375,7 @@ def test_the_login_ends_under_a_time_limit(requorum: Requorum, made: Make) -> No
     assert "requorum startup" in requorum.start("check", "-i", live.inventory).communicate(timeout=300)[0]
 
 
-@pytest.mark.rotates
+@pytest.mark.slow
 def test_the_second_of_two_clusters_fails(requorum: Requorum, made: Make) -> None:
     """Once the first is changed, no exit code says that nothing was; the same command does what is left."""
     live = written(made(0))
@@ -412,7 +412,7 @@ def test_a_startup_never_rebuilds(requorum: Requorum, one: Cluster) -> None:
     assert "rebuild" in refused(requorum, one, "--force")
 
 
-@pytest.mark.rotates
+@pytest.mark.slow
 def test_a_cluster_that_is_not_healthy(requorum: Requorum, live: Cluster) -> None:
     """Refused; forced, it says what is not certain, and the member that lagged comes back too."""
     processes.stop_holders([live.members[2].data_dir])
@@ -423,7 +423,7 @@ def test_a_cluster_that_is_not_healthy(requorum: Requorum, live: Cluster) -> Non
     assert len(do(requorum, live, "startup")["proof"]["rows"]) == 3
 
 
-@pytest.mark.rotates
+@pytest.mark.slow
 def test_bad_words_and_a_second_shutdown(requorum: Requorum, made: Make, on_terminal: Ask) -> None:
     """None of them stops anything; of the snapshots of many shutdowns three stay."""
     live = written(made(0))
@@ -445,7 +445,7 @@ def test_bad_words_and_a_second_shutdown(requorum: Requorum, made: Make, on_term
     assert sorted(path.parent.name for path in work.glob("*/shutdown.db"))[:-1] == ["20010102-off", "20010103-off"]
 
 
-@pytest.mark.rotates
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("within", "code", "said"), [("10m", 0, ""), ("30s", 3, "no snapshot"), ("0s", 3, "cut short")]
 )
@@ -457,7 +457,7 @@ def test_what_must_happen_comes_first(within: str, code: int, said: str, requoru
     do(requorum, live, "startup")
 
 
-@pytest.mark.rotates
+@pytest.mark.slow
 @pytest.mark.parametrize("way", ["resume", "rollback", "startup"])
 @pytest.mark.parametrize("event", ["begin", "done"])
 @pytest.mark.parametrize("kind", ["lock", "back-up", "settle", "stop-etcd", "certify", "unlock"])
@@ -474,7 +474,7 @@ def test_a_shutdown_is_killed(kind: str, event: str, way: str, requorum: Requoru
     assert not list(live.root.glob("*/*.requorum/lock.json"))
 
 
-@pytest.mark.rotates
+@pytest.mark.slow
 @pytest.mark.parametrize("event", ["begin", "done"])
 @pytest.mark.parametrize("kind", ["lock", "switch-on", "prove-return", "uncordon", "unlock"])
 def test_a_startup_is_killed(kind: str, event: str, requorum: Requorum, live: Cluster) -> None:

@@ -206,7 +206,7 @@ def _whole(one: Cluster) -> dict[str, object]:
     return {path: seen for path, seen in wreck.fingerprint(one.root).items() if not any(name in path for name in kept)}
 
 
-@pytest.mark.rotates
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", ["rebuild", "start as is"])
 @pytest.mark.parametrize("layout", LAYOUTS)
 def test_links_and_mounts(requorum: Requorum, one: Cluster, layout: str, kind: str) -> None:
@@ -328,7 +328,7 @@ def test_a_member_that_moved_joins_by_itself(requorum: Requorum, three: Cluster)
     assert "member update" in requorum("check", "-i", three.inventory, code=3).out
 
 
-@pytest.mark.rotates
+@pytest.mark.slow
 def test_a_member_that_moved_and_must_be_sent_a_snapshot(requorum: Requorum, three: Cluster) -> None:
     """The others went on without it, past what their logs still hold: a leader has to reach it, so the run makes it known."""
     for member in three.members:

@@ -32,7 +32,7 @@ def test_members_that_differ(requorum: Requorum, three: Cluster) -> None:
     assert f"requorum member replace {other.name}" in ended.out
 
 
-@pytest.mark.rotates
+@pytest.mark.slow
 def test_two_of_five_join_anew(requorum: Requorum, etcd_dir: Path, tmp_path: Path) -> None:
     """The last proof is of all five: none of them is said not to serve."""
     five = clusters.crash(tmp_path / "five", 5, etcd_dir, "five", 100)

@@ -262,7 +262,6 @@ ROWS = [
 
 
 @pytest.mark.slow
-@pytest.mark.rotates
 @pytest.mark.parametrize(("kind", "state", "failure", "backwards"), ROWS)
 def test_a_way_out(
     kind: str,

@@ -73,7 +73,7 @@ def test_written_inventories(path: Path) -> None:
     assert agree(path).hosts
 
 
-@pytest.mark.rotates
+@pytest.mark.slow
 @pytest.mark.parametrize("path", ALL, ids=lambda path: str(path.relative_to(DATA)))
 def test_what_ansible_says_is_taken_as_it_says_it(path: Path, program: Path) -> None:
     """The JSON of ``ansible-inventory`` loses nothing on its way: every host, every variable, encrypted ones apart."""

@@ -23,7 +23,7 @@ def change(gateway: Gateway, verb: str, body: dict[str, Any]) -> dict[str, Any]:
     return gateway.call(f"/v3/cluster/member/{verb}", body)
 
 
-@pytest.mark.rotates
+@pytest.mark.slow
 @pytest.mark.parametrize("version", etcds.VERSIONS)
 def test_a_learner_too_many_holds_no_url(version: str, tmp_path: Path) -> None:
     """Two hosts join at once. The second is refused, and comes again under another id: that one votes, with a db and without."""

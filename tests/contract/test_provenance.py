@@ -81,7 +81,7 @@ def test_a_value_that_was_flipped(disks: Path) -> None:
     assert "is a write that no entry of the log made" in found.why
 
 
-@pytest.mark.rotates
+@pytest.mark.slow
 def test_bits_of_the_newest_records(disks: Path) -> None:
     """Of a key, of a value, of its lease, of the revisions in it: told by the log, or no sound db any more."""
     data_dir = disks / "m1/data"
@@ -90,7 +90,7 @@ def test_bits_of_the_newest_records(disks: Path) -> None:
     assert unseen(data_dir, (bit for at, value in puts[:3] for bit in range(at * 8, (at + len(value)) * 8, 41))) == []
 
 
-@pytest.mark.rotates
+@pytest.mark.slow
 def test_every_bit_of_a_revision(disks: Path) -> None:
     """Where a record stands in the db is as little covered by anything as what is in it."""
     data_dir = disks / "m1/data"
@@ -98,7 +98,7 @@ def test_every_bit_of_a_revision(disks: Path) -> None:
     assert unseen(data_dir, range(at * 8, (at + PUT) * 8)) == []
 
 
-@pytest.mark.rotates
+@pytest.mark.slow
 def test_every_bit_of_a_delete(disks: Path) -> None:
     """It names a key, and holds nothing else: one of another key leaves what was deleted."""
     data_dir = disks / "m1/data"

@@ -19,7 +19,7 @@ def _written(wal_dir: str) -> int:
     return max((path.stat().st_mtime_ns for path in Path(wal_dir).glob("*.wal")), default=0)
 
 
-@pytest.mark.rotates
+@pytest.mark.slow
 @pytest.mark.parametrize("live", [True, False], ids=["known to run", "seen to change"])
 def test_a_log_that_is_being_written_is_not_damaged(etcd_dir: Path, tmp_path: Path, live: bool) -> None:
     """Read again and again under eight writers: never a fault, and never less than before."""

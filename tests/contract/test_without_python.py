@@ -37,7 +37,7 @@ def change(wal_dir: Path, index: int) -> None:
     rewrite(wal_dir, log, entries, log.hard_state.commit)
 
 
-@pytest.mark.rotates
+@pytest.mark.slow
 @pytest.mark.parametrize("bare", [(), ("m1",), ("m2",), NAMES])
 def test_a_history_that_was_rewritten(disks: Path, bare: tuple[str, ...]) -> None:
     """The entry from which on one log holds something else is found, wherever there is a Python."""

@@ -19,7 +19,7 @@ ONE = st.sampled_from([*damage.ALL]).map(lambda name: (name,))
 TWO = st.tuples(st.sampled_from([*damage.LOG]), st.sampled_from([*damage.DB]))
 
 
-@pytest.mark.rotates
+@pytest.mark.slow
 @pytest.mark.parametrize("version", etcds.VERSIONS)
 def test_three_members(killed: Callable[[str, str], cases.Killed], version: str) -> None:
     """Nothing is lost while a majority of logs is whole; otherwise no more than was said."""

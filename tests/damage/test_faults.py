@@ -16,7 +16,7 @@ def killed(tmp_path_factory: pytest.TempPathFactory) -> cases.Killed:
     return faults.cluster_of("1", tmp_path_factory.mktemp("faults") / "killed", (etcds.NEWEST,))
 
 
-@pytest.mark.rotates
+@pytest.mark.slow
 @pytest.mark.parametrize("fault", scene.FAULTS)
 def test_a_way_out_is_told(fault: str, killed: cases.Killed, tmp_path: Path) -> None:
     """Whoever types only what the messages say ends with a cluster that serves every write, or with everything as it was; no

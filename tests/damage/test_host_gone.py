@@ -18,7 +18,7 @@ from tests.cli.typist import Typist, by_hand, commands
 from tests.damage import cases, faults, scene
 from tests.damage.scene import Scene
 
-pytestmark = [pytest.mark.timeout(600), pytest.mark.rotates]
+pytestmark = [pytest.mark.timeout(600), pytest.mark.slow]
 
 
 @pytest.fixture(scope="module")

@@ -12,7 +12,7 @@ from lab.lab import Lab
 
 from .world import World
 
-KUBERNETES = [kubernetes.VERSION, pytest.param(kubernetes.NEWEST, marks=pytest.mark.costly)]
+KUBERNETES = [kubernetes.VERSION, pytest.param(kubernetes.NEWEST, marks=pytest.mark.slow)]
 """The rows of a test that is run on each version."""
 
 

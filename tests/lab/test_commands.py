@@ -12,7 +12,7 @@ from requorum.hosts.units import FENCE, MARK, folder_of
 
 from .world import World, fails_to_start
 
-pytestmark = [pytest.mark.etcd, pytest.mark.timeout(1200), pytest.mark.rotates]
+pytestmark = [pytest.mark.etcd, pytest.mark.timeout(1200), pytest.mark.slow]
 
 USAGE, REFUSED = 2, 4
 ETCD = "etcd.service"

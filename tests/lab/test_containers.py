@@ -14,7 +14,7 @@ from .test_member_replace import one_down
 from .test_units import BARE, UNIT, rewrite_unit, variables
 from .world import World, fails_to_start
 
-pytestmark = [pytest.mark.etcd, pytest.mark.timeout(1200), pytest.mark.rotates]
+pytestmark = [pytest.mark.etcd, pytest.mark.timeout(1200), pytest.mark.slow]
 DATA_DIR = "/etcd-data"
 ENGINES = ("podman", "docker")
 

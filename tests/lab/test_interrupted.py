@@ -8,7 +8,7 @@ import pytest
 
 from .world import World, fails_to_start, frozen, thawed
 
-pytestmark = [pytest.mark.etcd, pytest.mark.timeout(1200), pytest.mark.rotates]
+pytestmark = [pytest.mark.etcd, pytest.mark.timeout(1200), pytest.mark.slow]
 
 REFUSED, MIDWAY = 4, 7
 PHASES = (

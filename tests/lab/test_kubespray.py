@@ -12,7 +12,7 @@ from . import wrecks
 from .test_kubernetes import deploy, listed, works, written
 from .world import World, fails_to_start
 
-pytestmark = [pytest.mark.etcd, pytest.mark.timeout(3600), pytest.mark.costly]
+pytestmark = [pytest.mark.etcd, pytest.mark.timeout(3600), pytest.mark.slow]
 
 DISCARD = ("--discard-writes", 1_000_000)
 

@@ -8,7 +8,7 @@ import pytest
 
 from .world import ENVIRONMENT, World, fails_to_start, work_of
 
-pytestmark = [pytest.mark.etcd, pytest.mark.timeout(1200), pytest.mark.rotates]
+pytestmark = [pytest.mark.etcd, pytest.mark.timeout(1200), pytest.mark.slow]
 
 MIDWAY = 7
 LEFT_BYTES = 90 << 20

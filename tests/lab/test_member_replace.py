@@ -9,7 +9,7 @@ import pytest
 from . import wrecks
 from .world import World, work_of
 
-pytestmark = [pytest.mark.etcd, pytest.mark.timeout(1200), pytest.mark.rotates]
+pytestmark = [pytest.mark.etcd, pytest.mark.timeout(1200), pytest.mark.slow]
 
 SLOW_SECONDS = 1.0
 REFUSED = 4

@@ -23,7 +23,7 @@ pytestmark = [pytest.mark.etcd, pytest.mark.timeout(2400)]
 
 Up = Callable[..., World]
 DONE, WARNED, REFUSED, UNREACHABLE, MIDWAY = 0, 3, 4, 5, 7
-UNITS, PODS = pytest.param({}, id="units"), pytest.param({"kubeadm": True}, id="static pods", marks=pytest.mark.costly)
+UNITS, PODS = pytest.param({}, id="units"), pytest.param({"kubeadm": True}, id="static pods", marks=pytest.mark.slow)
 OFF = [
     "lock",
     "back up",
@@ -111,7 +111,7 @@ def rounds(world: World, count: int) -> None:
     assert configured(world) == before
 
 
-@pytest.mark.rotates
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "options", [UNITS, *(pytest.param({"engine": name}, id=name) for name in ("docker", "podman"))]
 )
@@ -120,7 +120,7 @@ def test_off_and_on(up: Up, options: dict[str, Any]) -> None:
     rounds(up(**options), 2)
 
 
-@pytest.mark.costly
+@pytest.mark.slow
 @pytest.mark.parametrize("options", [UNITS, PODS])
 def test_ten_times_in_a_row(up: Up, options: dict[str, Any]) -> None:
     """Nothing is ever to be recovered."""
@@ -158,7 +158,7 @@ PARTS = 8
 """With Kubernetes a cut takes a minute or two: so many clusters share them."""
 
 
-@pytest.mark.rotates
+@pytest.mark.slow
 @pytest.mark.parametrize(("command", "kind", "way"), CUTS)
 def test_the_power_fails_in_every_phase(world: World, command: str, kind: str, way: str) -> None:
     """With units."""
@@ -178,7 +178,7 @@ def test_the_power_fails_in_every_phase_with_kubernetes(up: Up, part: int) -> No
         assert cordoned(world) == ["node/node2"]
 
 
-@pytest.mark.rotates
+@pytest.mark.slow
 def test_a_clock_is_a_year_behind(up: Up) -> None:
     """As after an empty battery; chrony has no source, and never sets the kernel's clock."""
     world = up(clocks=True)
@@ -229,7 +229,7 @@ def test_the_operator_is_asked_about_a_drain(up: Up) -> None:
 class TestWhatGoesWrong:
     """The rows of one table."""
 
-    pytestmark = pytest.mark.rotates
+    pytestmark = pytest.mark.slow
 
     def test_a_disk_is_swapped_and_an_address_lost(self, world: World) -> None:
         """Each is caught before anything starts. recover takes the fences over."""

@@ -20,7 +20,7 @@ from requorum import __version__
 
 from .world import World, fails_to_start, lines_of
 
-pytestmark = [pytest.mark.etcd, pytest.mark.timeout(1800), pytest.mark.rotates]
+pytestmark = [pytest.mark.etcd, pytest.mark.timeout(1800), pytest.mark.slow]
 
 STATE = "root/.local/state/requorum"
 INSTALL = {"deb": ("dpkg", "--install"), "rpm": ("rpm", "--upgrade", "--nodeps")}  # rpm knows nothing of Debian's glibc

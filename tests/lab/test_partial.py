@@ -5,7 +5,7 @@ import pytest
 from . import wrecks
 from .world import World
 
-pytestmark = [pytest.mark.etcd, pytest.mark.timeout(1200), pytest.mark.rotates]
+pytestmark = [pytest.mark.etcd, pytest.mark.timeout(1200), pytest.mark.slow]
 
 WITH_WARNINGS, REFUSED, UNREACHABLE = 3, 4, 5
 

@@ -12,7 +12,7 @@ from requorum.run.steptype import nothing_to_undo
 
 from .world import Child, World, fails_to_start, frozen, thawed
 
-pytestmark = [pytest.mark.etcd, pytest.mark.timeout(1200), pytest.mark.rotates]
+pytestmark = [pytest.mark.etcd, pytest.mark.timeout(1200), pytest.mark.slow]
 
 USAGE, PARTLY, UNREACHABLE, MIDWAY = 2, 3, 5, 7
 PHASES = [kind for _, kind, _ in REBUILD if kind not in ("bring tools", "the operator's word")]

@@ -11,7 +11,7 @@ import pytest
 from . import wrecks
 from .world import World
 
-pytestmark = [pytest.mark.etcd, pytest.mark.timeout(1200), pytest.mark.rotates]
+pytestmark = [pytest.mark.etcd, pytest.mark.timeout(1200), pytest.mark.slow]
 
 
 def ready(world: World, *codes: int) -> dict[str, Any]:

@@ -5,7 +5,7 @@ import pytest
 from . import wrecks
 from .world import WRITES, World, fails_to_start
 
-pytestmark = [pytest.mark.etcd, pytest.mark.timeout(1200), pytest.mark.rotates]
+pytestmark = [pytest.mark.etcd, pytest.mark.timeout(1200), pytest.mark.slow]
 
 DONE, WITH_WARNINGS, REFUSED = 0, 3, 4
 

@@ -9,7 +9,7 @@ from lab.kubespray import SERVICES
 
 from .world import World
 
-pytestmark = [pytest.mark.etcd, pytest.mark.timeout(1200), pytest.mark.rotates]
+pytestmark = [pytest.mark.etcd, pytest.mark.timeout(1200), pytest.mark.slow]
 
 WARNED = 3
 

@@ -11,7 +11,7 @@ from requorum.etcdfiles.mvcc import dbfile
 from . import wrecks
 from .world import World
 
-pytestmark = [pytest.mark.etcd, pytest.mark.timeout(1200), pytest.mark.rotates]
+pytestmark = [pytest.mark.etcd, pytest.mark.timeout(1200), pytest.mark.slow]
 
 DONE, WITH_WARNINGS, REFUSED = 0, 3, 4
 OLD, NEW = "3.5.21", "3.6.16"

@@ -336,7 +336,6 @@ def attempt(work: Callable[[], list[str]]) -> list[str]:
 
 
 @pytest.mark.slow
-@pytest.mark.rotates
 @pytest.mark.parametrize("chunk", range(CHUNKS))
 @pytest.mark.parametrize("kind", KINDS)
 def test_killed_anywhere_then_resumed(
@@ -360,7 +359,6 @@ def test_killed_anywhere_then_resumed(
 
 
 @pytest.mark.slow
-@pytest.mark.rotates
 @pytest.mark.parametrize("chunk", range(CHUNKS))
 @pytest.mark.parametrize("kind", KINDS)
 def test_rollback_killed_anywhere_then_rolled_back(
@@ -390,7 +388,6 @@ def test_rollback_killed_anywhere_then_rolled_back(
 
 
 @pytest.mark.slow
-@pytest.mark.rotates
 @pytest.mark.parametrize("kind", KINDS)
 def test_killed_anywhere_then_rolled_back(kind: str, counted: Callable[[str, int], Counted]) -> None:
     """A run that was killed midway can be rolled back instead: everything is as after the wreck (sampled)."""
@@ -409,7 +406,6 @@ def test_killed_anywhere_then_rolled_back(kind: str, counted: Callable[[str, int
 
 
 @pytest.mark.slow
-@pytest.mark.rotates
 @pytest.mark.parametrize("kind", KINDS)
 def test_resume_killed_too(kind: str, counted: Callable[[str, int], Counted]) -> None:
     """A run whose ``resume`` was killed as well is resumed once more, to the same end."""
@@ -427,7 +423,6 @@ def test_resume_killed_too(kind: str, counted: Callable[[str, int], Counted]) ->
 
 
 @pytest.mark.slow
-@pytest.mark.rotates
 def test_three_members_killed_then_resumed(counted: Callable[[str, int], Counted]) -> None:
     """The same with three members, whose steps run at the same time (sampled over the whole run)."""
     this = counted("rebuild", 3)

@@ -88,7 +88,6 @@ def temp(tmp_path: Path) -> Path:
 
 
 @pytest.mark.slow
-@pytest.mark.rotates
 @pytest.mark.parametrize("scenario", SCENARIOS, ids=lambda scenario: scenario.name)
 def test_three_members(scenario: Scenario, etcd_dir: Path, temp: Path) -> None:
     """Each scenario, on three members of the newest etcd that is claimed."""
@@ -98,7 +97,7 @@ def test_three_members(scenario: Scenario, etcd_dir: Path, temp: Path) -> None:
 
 @pytest.mark.slow
 @pytest.mark.timeout(1200)
-@pytest.mark.rotates
+@pytest.mark.slow
 def test_one_member(etcd_dir: Path, temp: Path) -> None:
     """A cluster of one is first class: every scenario that needs no other member, in one go."""
     report = rehearse("--all", "--members", "1", etcd_dir=etcd_dir, temp=temp)
@@ -109,7 +108,6 @@ def test_one_member(etcd_dir: Path, temp: Path) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.rotates
 @pytest.mark.parametrize("version", [version for version in etcds.VERSIONS if version != etcds.NEWEST])
 def test_every_version(version: str, temp: Path) -> None:
     """What is rehearsed where nothing is named, on each other version: 3.4 is recovered through a 3.5 etcdutl."""
@@ -119,7 +117,6 @@ def test_every_version(version: str, temp: Path) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.rotates
 def test_a_fresh_machine(temp: Path) -> None:
     """Without any etcd on the machine, the one that PyPI has is rehearsed on: several scenarios in one go, among them one
     whose restore would raise the revision, which its etcdutl cannot do."""
