@@ -5,6 +5,7 @@ builds etcd's WAL readers as well (:mod:`lab.walreaders`).
 """
 
 import importlib.util
+import os
 import shutil
 import stat
 import subprocess
@@ -33,6 +34,11 @@ def folder_of(version: str) -> Path:
     if version not in VERSIONS:
         raise LabError(f"etcd {version} is none that is tested on", f"known: {', '.join(VERSIONS)}")
     return kept(f"etcd-{version}", (version, RESTORES_FOR.get(version, "")), lambda folder: _make(version, folder))
+
+
+def for_tests() -> Path:
+    """Return the directory of the etcd for tests that ask for no particular version."""
+    return Path(os.environ.get("REQUORUM_TEST_ETCD_DIR") or folder_of("3.5.16"))
 
 
 def _make(version: str, folder: Path) -> None:

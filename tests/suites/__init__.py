@@ -1,0 +1,1 @@
+"""The three test suites: quick (``./dev test``), integration (the rest of CI) and soak (everything else)."""

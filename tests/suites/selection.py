@@ -1,0 +1,71 @@
+"""Assign each test to a suite, from its id and its markers alone: the same code always gets the same tests."""
+
+import re
+import tomllib
+from collections.abc import Collection, Sequence
+from dataclasses import dataclass
+from functools import cache
+from pathlib import Path
+
+QUICK, INTEGRATION, SOAK = SUITES = ("quick", "integration", "soak")
+NEEDS = {
+    "kubeadm": "need Kubernetes",
+    "lab": "need lab hosts",
+    "root": "need root",
+    "versions": "need other etcd versions",
+    "etcd": "start etcd",
+    "slow": "are slow",
+}
+"""The markers that keep a test out of the quick suite, most demanding first."""
+PRIVILEGED = frozenset({"kubeadm", "lab", "root"})
+
+
+@dataclass(frozen=True)
+class Lists:
+    """The id patterns of ``lists.toml``."""
+
+    quick: Sequence[str]
+    integration: Sequence[str]
+    reseeded: Sequence[str]
+
+    @classmethod
+    def load(cls) -> "Lists":
+        """Read ``lists.toml``."""
+        return cls(**tomllib.loads(Path(__file__).with_name("lists.toml").read_text()))
+
+    def suites_of(self, test: str, markers: Collection[str]) -> set[str]:
+        """Return the suites that run a test: exactly one, plus the soak if the soak reseeds it."""
+        if listed(test, self.quick) or not need_of(markers):
+            suite = QUICK
+        else:
+            suite = INTEGRATION if listed(test, self.integration) else SOAK
+        return {suite, SOAK} if listed(test, self.reseeded) else {suite}
+
+    def faults(self, tests: dict[str, Collection[str]]) -> list[str]:
+        """Check the lists against the markers of every test, by id. A renamed test must not leave CI unnoticed."""
+        patterns = (*self.quick, *self.integration, *self.reseeded)
+        stale = [pattern for pattern in patterns if not any(listed(test, [pattern]) for test in tests)]
+        demanding = [
+            test
+            for test, markers in tests.items()
+            if listed(test, self.quick) and {*PRIVILEGED, "versions"} & {*markers}
+        ]
+        return [
+            *(f"{pattern} matches no test" for pattern in stale),
+            *(f"{test} needs more than the quick suite has" for test in demanding),
+        ]
+
+
+def need_of(markers: Collection[str]) -> str:
+    """Return the most demanding of a test's markers, or an empty string."""
+    return next((need for need in NEEDS if need in markers), "")
+
+
+def listed(test: str, patterns: Sequence[str]) -> bool:
+    """Return whether a pattern names the test, its function, its file or its directory. ``*`` matches anything."""
+    return any(_compiled(pattern).match(test) for pattern in patterns)
+
+
+@cache
+def _compiled(pattern: str) -> re.Pattern[str]:
+    return re.compile(".*".join(map(re.escape, pattern.split("*"))) + r"(?:$|/|::|\[)")
