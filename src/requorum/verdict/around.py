@@ -25,6 +25,7 @@ from requorum.survey.evidence import (
     Survey,
     Unknown,
 )
+from requorum.verdict.codes import FindingCode
 from requorum.verdict.values import Finding, Level
 
 P = ParamSpec("P")
@@ -44,16 +45,16 @@ def findings(survey: Survey) -> list[Finding]:
         around = member.around
         if aside := renamed(member):
             text = f"its data is in {aside}; etcd looks for {member.data_dir}/member, and begins empty: rename it first"
-            out.append(Finding(level="danger", subject=member.name, text=text))
+            out.append(Finding(code="member-dir-renamed", level="danger", subject=member.name, text=text))
         if isinstance(around, Unknown):
             continue
         out += [
-            Finding(level=level, subject=member.name, text=text, name="stray-files")
-            for level, text in _of(member, around, survey)
+            Finding(code=code, level=level, subject=member.name, text=text, name="stray-files")
+            for code, level, text in _of(member, around, survey)
         ]
     if keys := v2_keys(survey):
         how_bad: Level = "warning" if any(_serves(member) for member in survey.members) else "danger"
-        out.append(Finding(level=how_bad, subject="cluster", text=f"{keys}: {_V2}", name="v2-keys"))
+        out.append(Finding(code="v2-keys", level=how_bad, subject="cluster", text=f"{keys}: {_V2}", name="v2-keys"))
     return out
 
 
@@ -76,29 +77,34 @@ def _serves(member: MemberEvidence) -> bool:
     return isinstance(member.live, LiveEvidence) and bool(member.live.leader)
 
 
-def _of(member: MemberEvidence, around: Around, survey: Survey) -> Iterator[tuple[Level, str]]:
+def _of(member: MemberEvidence, around: Around, survey: Survey) -> Iterator[tuple[FindingCode, Level, str]]:
     if around.held:
-        yield "danger", _held(member, around)
+        yield "open-files-displaced", "danger", _held(member, around)
     for folder in around.folders:
         if any(not file.deleted and file.path.startswith(f"{folder.path}/") for file in around.held):
             continue
         if _is_a_neighbour(survey, folder):
             whose = f"of another cluster ({folder.cluster_id:x}, peers at {_some(folder.urls)})"
-            yield "info", f"{folder.path} holds data {whose}, and nothing of this one"
+            yield "neighbor-cluster", "info", f"{folder.path} holds data {whose}, and nothing of this one"
         else:
             yield _folder(member, folder)
     for run in around.runs:
         if not run.half_done and run.holds:
             yield (
+                "run-keeps-data",
                 "info",
                 f"run {run.run} ({run.state}) keeps data in {run.path} until requorum cleanup {shlex.quote(run.run)}",
             )
     yield from _files(member, around)
     if around.unread:
         named = _some([f"{unread.path} ({unread.why})" for unread in around.unread])
-        yield "warning", f"not looked at: {named}"
+        yield "leftovers-not-read", "warning", f"not looked at: {named}"
     if around.written.unread:
-        yield "info", f"{around.written.unread}: what its etcd wrote there is not held against its disk"
+        yield (
+            "server-log-not-read",
+            "info",
+            f"{around.written.unread}: what its etcd wrote there is not held against its disk",
+        )
 
 
 def _some(words: Sequence[str]) -> str:
@@ -107,19 +113,20 @@ def _some(words: Sequence[str]) -> str:
     return ", ".join(words[:SHOWN]) + more
 
 
-def _files(member: MemberEvidence, around: Around) -> Iterator[tuple[Level, str]]:
+def _files(member: MemberEvidence, around: Around) -> Iterator[tuple[FindingCode, Level, str]]:
     """What lies in the data dir or beside it file by file."""
     for file in around.files:
         if file.kind == CUT_OFF_LOG:
             text = f"etcd cut this log off when it started, and kept it as it was in {file.path} ({file.modified}): what the "
-            yield "info" if _serves(member) else "warning", f"{text}log ends with now may not be all that there was"
+            level: Level = "info" if _serves(member) else "warning"
+            yield "leftover-wal", level, f"{text}log ends with now may not be all that there was"
         elif file.kind == RECEIVED_DB:
-            yield "info", f"{file.path} is a whole db that a leader sent: {_holds(file)}"
+            yield "leftover-received-db", "info", f"{file.path} is a whole db that a leader sent: {_holds(file)}"
         elif file.kind == DB:
             where = "in its data dir" if file.inside else "beside its data dir"
-            yield "info", f"a snapshot or a copy of a db lies {where}: {file.path}, {_holds(file)}"
+            yield "leftover-db", "info", f"a snapshot or a copy of a db lies {where}: {file.path}, {_holds(file)}"
     if foreign := [file.path for file in around.files if file.kind == FOREIGN]:
-        yield "info", f"not etcd's, but in its data dir: {_some(foreign)}"
+        yield "foreign-files", "info", f"not etcd's, but in its data dir: {_some(foreign)}"
 
 
 def _holds(item: FoundFile | FoundFolder) -> str:
@@ -149,7 +156,7 @@ def _ports(urls: Sequence[str]) -> set[str]:
     return {url.rstrip("/").rpartition(":")[2] for url in urls}
 
 
-def _folder(member: MemberEvidence, folder: FoundFolder) -> tuple[Level, str]:
+def _folder(member: MemberEvidence, folder: FoundFolder) -> tuple[FindingCode, Level, str]:
     log = member.log if isinstance(member.log, LogEvidence) else None
     db = member.db if isinstance(member.db, DbEvidence) else None
     whose = f"of member {folder.member_id:x}" if folder.member_id else "of a member"
@@ -165,7 +172,7 @@ def _folder(member: MemberEvidence, folder: FoundFolder) -> tuple[Level, str]:
         text = (
             f"its data dir {member.data_dir} holds no data, but {folder.path}{named} does, {whose}: {reach}. Was the "
         )
-        return "danger", f"{text}data moved, or the path changed? {use}"
+        return "data-moved", "danger", f"{text}data moved, or the path changed? {use}"
     held = db.revision if db else 0
     if log is not None and folder.cluster_id not in (0, log.cluster_id):  # their indexes are no measure of each other
         ahead = folder.revision + max(folder.last_index - folder.consistent_index, 0) > held
@@ -173,8 +180,8 @@ def _folder(member: MemberEvidence, folder: FoundFolder) -> tuple[Level, str]:
         ahead = folder.last_index > (log.last_index if log else 0) or folder.revision > held
     text = f"{folder.path}{named} holds data {whose}: {reach}"
     if ahead:
-        return "danger", f"{text}. That is more than its data dir holds. {use}"
-    return "info", f"{text}; {use}"
+        return "leftover-ahead", "danger", f"{text}. That is more than its data dir holds. {use}"
+    return "leftover-directory", "info", f"{text}; {use}"
 
 
 def _half_done(survey: Survey) -> Iterator[Finding]:
@@ -184,7 +191,7 @@ def _half_done(survey: Survey) -> Iterator[Finding]:
         subject = ", ".join(dict.fromkeys(member.name for member, _ in those))
         done = f"is half done ({those[0][1].state}), and keeps the data in {where}"
         text = f"run {name} of requorum {done}: {_way_out(name, those)}"
-        yield Finding(level="danger", subject=subject, text=text)
+        yield Finding(code="run-unfinished", level="danger", subject=subject, text=text)
 
 
 def _way_out(run: str, those: Sequence[tuple[MemberEvidence, FoundRun]]) -> str:

@@ -66,7 +66,9 @@ class Claims:
     def findings(self) -> tuple[Finding, ...]:
         """What there is to say of them."""
         return tuple(
-            Finding(level="danger", subject=name, text=f"its db contradicts what is checked: {why}")
+            Finding(
+                code="db-contradicted", level="danger", subject=name, text=f"its db contradicts what is checked: {why}"
+            )
             for name, why in {**self.unfit, **self.refuted}.items()
         )
 

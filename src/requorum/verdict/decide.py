@@ -7,12 +7,14 @@ from typing import Literal
 from requorum.survey.evidence import (
     DbEvidence,
     LiveEvidence,
+    MemberEvidence,
     Survey,
     Unknown,
 )
 from requorum.verdict import around, hazards, values, versions
 from requorum.verdict.audit import audit_source, audit_start, missed
 from requorum.verdict.basis import basis
+from requorum.verdict.codes import Refusal
 from requorum.verdict.findings import member_findings, not_seen
 from requorum.verdict.living import IN_FLIGHT, Living, in_its_place, living
 from requorum.verdict.membership import Electorate, electorates
@@ -34,7 +36,7 @@ from requorum.verdict.words import (
     who_leads,
 )
 
-_HOLDS_MORE = ("ahead of every disk", "was served")
+_HOLDS_MORE = ("snapshot-ahead", "revision-ahead")
 """What is found where something else holds more than the disks of this cluster: they are not started as if they were all."""
 PARTED_EARLY = 32
 """Entries: histories that parted so early have hardly more than their bootstrap in common."""
@@ -76,7 +78,7 @@ def decide(survey: Survey) -> Verdict:
     cluster = case.cluster
     alive = _beside(living(survey, cluster), survey, case)
     start, why_not_start = start_as_is(survey, cluster, case.newest)
-    ahead = [finding for finding in case.findings if any(words in finding.text for words in _HOLDS_MORE)]
+    ahead = [finding for finding in case.findings if finding.code in _HOLDS_MORE]
     if start is not None and ahead:
         start, why_not_start = None, f"{ahead[0].subject}: {ahead[0].text}"
     asked = _another_life(survey, case)
@@ -122,7 +124,7 @@ def decide(survey: Survey) -> Verdict:
         found = replace(found, unproven=f"{ahead[0].subject}: {ahead[0].text}")
     if rule.outcome != values.START_AS_IS:
         start = None
-    why = _refusals(survey, cluster, rule.outcome)
+    refusal, rebuild = _refusals(survey, cluster, rule.outcome)
     summary, proof = _told(rule.letter, survey, case, cases, alive, start, sources, why_not_start, found, doubt)
     return Verdict(
         kind=rule.outcome,
@@ -141,10 +143,12 @@ def decide(survey: Survey) -> Verdict:
         start=start,
         sources=sources,
         unsurveyed=cluster.unsurveyed,
-        refusal=why[0],
-        refusal_hint=why[1],
-        rebuild_refusal=why[2],
-        rebuild_hint=why[3],
+        refusal=refusal.text,
+        refusal_hint=refusal.hint,
+        refusal_code=refusal.code,
+        rebuild_refusal=rebuild.text,
+        rebuild_hint=rebuild.hint,
+        rebuild_refusal_code=rebuild.code,
         basis=found,
         differences=cluster.differences,
         tie=cluster.tie,
@@ -158,6 +162,7 @@ def _case(survey: Survey, cluster: Electorate) -> _Case:
     sources, findings = ranked(survey, cluster, together, newest)
     aside = tuple(
         Finding(
+            code="divergent-timeline",
             level="danger",
             subject=" and ".join(aside.names),
             text=f"{aside.what} than {cluster.head.name if cluster.head else 'the others'} from entry {aside.fork} on, "
@@ -206,7 +211,7 @@ def _beside(alive: Living, survey: Survey, case: _Case) -> Living:
             ),
             0,
         )
-        if _HOLDS_MORE[0] in finding.text and revision > served + IN_FLIGHT:
+        if finding.code == "snapshot-ahead" and revision > served + IN_FLIGHT:
             names = " and ".join(member.name for member in alive.led)
             text = (
                 f"{finding.subject} holds revision {revision}, and {names}, which serve, come to {served} only (if they were "
@@ -387,7 +392,14 @@ def _told(
 def _living_findings(alive: Living) -> list[Finding]:
     if alive.conflict == "none":
         return []
-    return [Finding(level="danger", subject="cluster", text=alive.text)]
+    return [
+        Finding(
+            code="false-quorum" if alive.conflict == "false quorum" else "live-data-differs",
+            level="danger",
+            subject="cluster",
+            text=alive.text,
+        )
+    ]
 
 
 def _refusal(cluster: Electorate) -> str:
@@ -407,20 +419,25 @@ def _refusal(cluster: Electorate) -> str:
     return ""
 
 
-def _refusals(survey: Survey, cluster: Electorate, kind: str) -> tuple[str, str, str, str]:
+def _refusals(survey: Survey, cluster: Electorate, kind: str) -> tuple[Refusal, Refusal]:
     """Why nothing may be done and what to change, then the same for a rebuild alone; what lives is left alone anyway."""
     if kind in (values.HEALTHY, values.REPLACE_MEMBERS):
-        return "", "", "", ""
+        return Refusal(), Refusal()
     told = [member for member in cluster.counted if member.name not in cluster.claims.contradicted]
-    rebuild = versions.refusal(survey, told, as_is=False)
-    programs = versions.refusal(survey, told, as_is=True) if kind == values.START_AS_IS else rebuild
+    rebuild = _wrong_version(survey, told, as_is=False)
+    programs = _wrong_version(survey, told, as_is=True) if kind == values.START_AS_IS else rebuild
     if with_users := _refusal(cluster):
         names = ", ".join(member.name for member in cluster.counted)
         hint = "requorum rebuild DIR -o FILE makes a snapshot of a data dir, which etcdutl snapshot restore takes on each host"
         if kind == values.START_AS_IS:
             hint = f"nothing has to be rebuilt: start the etcd of {names} yourself, all at once"
-        return with_users, hint, *rebuild
+        return Refusal(code="auth-enabled", text=with_users, hint=hint), rebuild
     if always := around.refusal(survey):
-        return always, "", always, ""
-    setting = hazards.refusal(survey, survey.members)
-    return (*(setting if setting[0] else programs), *rebuild)
+        refusal = Refusal(code="open-files-displaced", text=always)
+        return refusal, refusal
+    return hazards.coded_refusal(survey, survey.members) or programs, rebuild
+
+
+def _wrong_version(survey: Survey, members: Sequence[MemberEvidence], *, as_is: bool) -> Refusal:
+    text, hint = versions.refusal(survey, members, as_is=as_is)
+    return Refusal(code="version-mismatch", text=text, hint=hint) if text else Refusal()

@@ -14,9 +14,10 @@ from requorum.survey.evidence import (
     Unknown,
 )
 from requorum.verdict import around, hazards, poweroff, versions
+from requorum.verdict.codes import FindingCode
 from requorum.verdict.membership import Electorate
 from requorum.verdict.startasis import why_not
-from requorum.verdict.values import Finding
+from requorum.verdict.values import Finding, Level
 
 EXPIRES_SOON_DAYS = 14
 CLOCKS_APART_SECONDS = 2.0
@@ -24,6 +25,9 @@ KEEP_A_COPY = (
     "no log ties it to the others any more, and its data could not be compared with theirs: keep a copy of it before it starts, "
     "or is replaced"
 )
+_NOT_READ: dict[str, FindingCode] = {"log": "wal-not-read", "db": "db-not-read"}
+_MISSING: dict[str, FindingCode] = {"log": "wal-missing", "db": "db-missing"}
+_DAMAGED: dict[str, FindingCode] = {"log": "wal-damaged", "db": "db-damaged"}
 
 
 def not_seen(survey: Survey, member: MemberEvidence) -> bool:
@@ -37,40 +41,67 @@ def not_seen(survey: Survey, member: MemberEvidence) -> bool:
 
 def certificate_faults(member: MemberEvidence) -> tuple[tuple[str, str], ...]:
     """What is wrong with a member's certificates by its host's clock: (level, what)."""
-    out = []
+    return tuple((finding.level, finding.text) for finding in certificate_findings(member))
+
+
+def certificate_findings(member: MemberEvidence) -> list[Finding]:
+    """Check a member's TLS certificates against its host's clock."""
+    out: list[tuple[FindingCode, Level, str]] = []
     for certificate in member.certificates:
         name = certificate.path.rsplit("/", 1)[-1]
         days = (certificate.not_after - member.clock) / 86400
         if certificate.fault:
-            out.append(("danger", f"certificate {certificate.path}: {certificate.fault}"))
+            out.append(("certificate-unreadable", "danger", f"certificate {certificate.path}: {certificate.fault}"))
         elif days < 0:
-            out.append(("danger", f"certificate {name} expired {-days:.1f} days ago: members and clients refuse it"))
+            out.append(
+                (
+                    "certificate-expired",
+                    "danger",
+                    f"certificate {name} expired {-days:.1f} days ago: members and clients refuse it",
+                )
+            )
         elif certificate.not_before > member.clock:
             hours = (certificate.not_before - member.clock) / 3600
             out.append(
-                ("danger", f"certificate {name} is not valid for another {hours:.1f} hours: is the clock right?")
+                (
+                    "certificate-not-yet-valid",
+                    "danger",
+                    f"certificate {name} is not valid for another {hours:.1f} hours: is the clock right?",
+                )
             )
         elif days < EXPIRES_SOON_DAYS:
-            out.append(("warning", f"certificate {name} expires in {days:.0f} days"))
-    return tuple(out)
+            out.append(("certificate-expiring", "warning", f"certificate {name} expires in {days:.0f} days"))
+    return [
+        Finding(code=code, level=level, subject=member.name, text=text, name="certificates")
+        for code, level, text in out
+    ]
 
 
 def _host_findings(survey: Survey) -> list[Finding]:
     """Hosts that cannot be reached, and clocks that are apart."""
     out = [
         Finding(
-            level="warning", subject=host.name, text=f"not reached: {host.unreachable.removeprefix(f'{host.name}: ')}"
+            code="host-unreachable",
+            level="warning",
+            subject=host.name,
+            text=f"not reached: {host.unreachable.removeprefix(f'{host.name}: ')}",
         )
         for host in survey.hosts
         if host.unreachable
     ]
     out += [
-        Finding(level="warning", subject=host.name, text=f"cannot tell what runs there: {host.fault}")
+        Finding(
+            code="host-not-inspected",
+            level="warning",
+            subject=host.name,
+            text=f"cannot tell what runs there: {host.fault}",
+        )
         for host in survey.hosts
         if host.fault
     ]
     out += [
         Finding(
+            code="no-python",
             level="info",
             subject=host.name,
             text=f"{host.why_bare or 'it has no Python'}: its db is not read in depth, and its log is fetched (install python3)",
@@ -85,7 +116,7 @@ def _host_findings(survey: Survey) -> list[Finding]:
         apart = ahead.clock_ahead - behind.clock_ahead
         if apart > CLOCKS_APART_SECONDS:
             text = f"its clock is {apart:.0f} s ahead of {behind.name}'s: leases and certificates depend on it"
-            out.append(Finding(level="warning", subject=ahead.name, text=text, name="clocks"))
+            out.append(Finding(code="clock-skew", level="warning", subject=ahead.name, text=text, name="clocks"))
     return out
 
 
@@ -98,32 +129,39 @@ def member_findings(survey: Survey, cluster: Electorate) -> list[Finding]:
             f"etcd {version} has known faults: {'; '.join(faults)}. Upgrade to {mended_in(version)} or newer once the "
             f"cluster is back"
         )
-        out.append(Finding(level="warning", subject="cluster", text=text, name="known-faults"))
+        out.append(Finding(code="known-etcd-bugs", level="warning", subject="cluster", text=text, name="known-faults"))
     for member in survey.members:
-        out += [
-            Finding(
-                level="danger" if level == "danger" else "warning", subject=member.name, text=text, name="certificates"
-            )
-            for level, text in certificate_faults(member)
-        ]
+        out += certificate_findings(member)
         supervised = not isinstance(member.deployment, Unknown)  # a copied data dir is only read
         if supervised and isinstance(member.place, Place) and member.place.obstacle:
             text = f"it cannot be recovered as it lies: {member.place.obstacle}: {member.place.remedy}"
             lost = isinstance(member.db, Unknown) or isinstance(member.log, Unknown)
-            out.append(Finding(level="danger" if lost else "warning", subject=member.name, text=text, name="layout"))
+            out.append(
+                Finding(
+                    code="layout-obstacle",
+                    level="danger" if lost else "warning",
+                    subject=member.name,
+                    text=text,
+                    name="layout",
+                )
+            )
         if not isinstance(member.deployment, Unknown) and member.deployment.fenced_by.startswith(BY_HAND):
             text = "it is fenced, and cannot start: requorum fence --lift ends that, requorum recover takes it over"
-            out.append(Finding(level="warning", subject=member.name, text=text))
+            out.append(Finding(code="fenced", level="warning", subject=member.name, text=text))
         if member.hindrance:
-            out.append(Finding(level="warning", subject=member.name, text=f"does not run: {member.hindrance}"))
+            out.append(
+                Finding(
+                    code="start-blocked", level="warning", subject=member.name, text=f"does not run: {member.hindrance}"
+                )
+            )
         if not_compared(member, survey.untied):
-            out.append(Finding(level="warning", subject=member.name, text=KEEP_A_COPY))
+            out.append(Finding(code="data-not-compared", level="warning", subject=member.name, text=KEEP_A_COPY))
         if member in cluster.counted and (count := not_found_again(member, survey.untied)):
             text = (
                 f"it lags so far that no log ties it to the others; of its last {count} writes they show no trace: changed or "
                 f"deleted since, unless they were set back. Keep a copy of its data before it starts"
             )
-            out.append(Finding(level="info", subject=member.name, text=text))
+            out.append(Finding(code="writes-not-confirmed", level="info", subject=member.name, text=text))
         if member.reachable or not any(host.unreachable for host in survey.hosts if host.name == member.host):
             out += _faults(member, unseen=not_seen(survey, member))
         if member in cluster.counted and not isinstance(member.log, Unknown) and not isinstance(member.db, Unknown):
@@ -131,18 +169,33 @@ def member_findings(survey: Survey, cluster: Electorate) -> list[Finding]:
             swallow = "swallow" in reason
             if reason and not (member.log.faults and "is damaged at byte" in reason):
                 text = f"must not start as it is: {reason}"
-                out.append(Finding(level="danger" if swallow else "warning", subject=member.name, text=text))
+                out.append(
+                    Finding(
+                        code="db-ahead-of-wal" if swallow else "must-not-start",
+                        level="danger" if swallow else "warning",
+                        subject=member.name,
+                        text=text,
+                    )
+                )
         if isinstance(member.live, Unknown) and not isinstance(member.process, Unknown) and member.process.running:
             pids = ", ".join(str(pid) if pid else "another container's" for pid in member.process.pids)
             ports = ", ".join(str(port) for port in member.process.ports)
             text = f"a live process holds these files (pid {pids}" + (f", ports {ports})" if ports else ")")
             out.append(
-                Finding(level="warning", subject=member.name, text=f"{text}; they may change while they are read")
+                Finding(
+                    code="process-holds-files",
+                    level="warning",
+                    subject=member.name,
+                    text=f"{text}; they may change while they are read",
+                )
             )
     alarms = sorted(
         {alarm for member in survey.members if isinstance(member.db, DbEvidence) for alarm in member.db.alarms}
     )
-    out += [Finding(level="warning", subject="cluster", text=f"alarm raised: {alarm}") for alarm in alarms]
+    out += [
+        Finding(code="alarm-active", level="warning", subject="cluster", text=f"alarm raised: {alarm}")
+        for alarm in alarms
+    ]
     return out
 
 
@@ -153,24 +206,31 @@ def _faults(member: MemberEvidence, *, unseen: bool) -> list[Finding]:
             f"its log was cut behind entry {member.log.last_index}: the last file ends there, and etcd reserves 64 MB for each. "
             f"What came behind is unknown"
         )
-        out.append(Finding(level="warning", subject=member.name, text=text))
+        out.append(Finding(code="wal-truncated", level="warning", subject=member.name, text=text))
     failing: list[Fault] = []
     for part, what in (("log", member.log), ("db", member.db)):
         if isinstance(what, Unknown):
             if what.unknown and not (part == "log" and isinstance(member.db, Unknown)):
                 text = f"{f'{part} not read' if unseen else f'no {part}'}: {what.unknown}"
-                out.append(Finding(level="warning", subject=member.name, text=text))
+                out.append(
+                    Finding(
+                        code=_NOT_READ[part] if unseen else _MISSING[part],
+                        level="warning",
+                        subject=member.name,
+                        text=text,
+                    )
+                )
             continue
         for fault in what.faults[:3]:
             name = fault.path.rsplit("/", 1)[-1]
             where = f", entry {fault.index}" if fault.index else ""
             text = f"{part} damaged: {name} at byte {fault.offset}{where}: {fault.detail}"
-            out.append(Finding(level="warning", subject=member.name, text=text))
+            out.append(Finding(code=_DAMAGED[part], level="warning", subject=member.name, text=text))
         if len(what.faults) > 3:
             text = f"{part}: {len(what.faults) - 3} more damaged places"
-            out.append(Finding(level="warning", subject=member.name, text=text))
+            out.append(Finding(code=_DAMAGED[part], level="warning", subject=member.name, text=text))
         failing += [fault for fault in what.faults if fault.kind == "unreadable"]
     if failing:
         text = "its disk reports errors (see dmesg and SMART): do not trust it with data until you know why"
-        out.append(Finding(level="danger", subject=member.name, text=text))
+        out.append(Finding(code="disk-io-errors", level="danger", subject=member.name, text=text))
     return out

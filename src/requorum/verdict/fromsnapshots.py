@@ -32,7 +32,9 @@ def from_snapshots(
         reach = newest.point.revision + behind(newest, newest.point.index)[0]
         beyond = db.revision - reach if newest.point.revision or newest.last else 0
         if beyond > 0 and (other := _another_life(snapshot, survey, cluster)):
-            findings.append(Finding(level="danger", subject=snapshot.path, text=other))
+            findings.append(
+                Finding(code="snapshot-other-incarnation", level="danger", subject=snapshot.path, text=other)
+            )
             unknown = Loss(at_most=-1, exact=False, why=(other,), unproven=other)
             out.append(replace(_of_snapshot(snapshot, db, unknown, BLIND_BUMP), last_resort=True))
             continue
@@ -40,7 +42,7 @@ def from_snapshots(
             text = (
                 f"it is {beyond} revisions ahead of every disk: were the disks restored from an older backup, or lost?"
             )
-            findings.append(Finding(level="danger", subject=snapshot.path, text=text))
+            findings.append(Finding(code="snapshot-ahead", level="danger", subject=snapshot.path, text=text))
             ahead = max(ahead, beyond)
         if newest.point.revision or newest.last:
             loss = _snapshot_loss(db, newest, _alike(snapshot, survey, cluster, newest))
@@ -53,7 +55,7 @@ def from_snapshots(
             why = f"no disk is left to tell what was written after the snapshot's revision {db.revision}"
             loss = Loss(at_most=-1, exact=False, why=(why,), unproven=why)
         if _may_be_torn(snapshot, db, survey, cluster):
-            findings.append(Finding(level="warning", subject=snapshot.path, text=TORN))
+            findings.append(Finding(code="snapshot-no-checksum", level="warning", subject=snapshot.path, text=TORN))
             loss = replace(loss, why=(*loss.why, TORN), unproven=loss.unproven or TORN)
         # How far the cluster went on from a snapshot that is ahead of the disks, no log tells.
         out.append(_of_snapshot(snapshot, db, loss, BLIND_BUMP if beyond > 0 else bump_for(loss, 0, newest, cluster)))
@@ -106,20 +108,31 @@ def _usable(
     """The db of a snapshot that can be read, and is of these members; one that is not sound has a wrong checksum, and no more."""
     db = snapshot.db
     if not isinstance(db, DbEvidence):
-        findings.append(Finding(level="warning", subject=snapshot.path, text=f"cannot be used: {db.unknown}"))
+        findings.append(
+            Finding(
+                code="snapshot-unreadable", level="warning", subject=snapshot.path, text=f"cannot be used: {db.unknown}"
+            )
+        )
         return None
     whole = isinstance(db.checked, Checked) and not db.checked.gaps
     if whole and {fault.kind for fault in db.faults} == {"trailer"}:
-        findings.append(Finding(level="danger", subject=snapshot.path, text=BROKEN_SEAL))
+        findings.append(Finding(code="snapshot-bad-checksum", level="danger", subject=snapshot.path, text=BROKEN_SEAL))
     elif not db.sound:
         what = db.faults[0].detail if db.faults else "revisions are missing"
-        findings.append(Finding(level="danger", subject=snapshot.path, text=f"cannot be used: it is damaged ({what})"))
+        findings.append(
+            Finding(
+                code="snapshot-damaged",
+                level="danger",
+                subject=snapshot.path,
+                text=f"cannot be used: it is damaged ({what})",
+            )
+        )
         return None
     ours = known_peers(survey, cluster)
     theirs = {url for peer in db.peers if peer.name != WORKBENCH for url in peer.peer_urls}
     if ours and theirs and not ours & theirs:
         text = f"refused: it was taken from other members ({', '.join(sorted(theirs))})"
-        findings.append(Finding(level="danger", subject=snapshot.path, text=text))
+        findings.append(Finding(code="snapshot-other-cluster", level="danger", subject=snapshot.path, text=text))
         return None
     return db
 

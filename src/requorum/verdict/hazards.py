@@ -18,6 +18,7 @@ from requorum.survey.evidence import (
     Survey,
     Unknown,
 )
+from requorum.verdict.codes import Refusal
 from requorum.verdict.values import Finding
 from requorum.verdict.versions import program_of
 
@@ -37,12 +38,16 @@ def findings(survey: Survey) -> list[Finding]:
             continue
         for hazard in config.hazards:
             text = f"{hazard.where}: {hazard.setting}: {hazard.effect}; {hazard.remedy}"
-            found.append(Finding(level=hazard.level, subject=member.name, text=text, name=hazard.kind))
+            found.append(
+                Finding(code="hazardous-setting", level=hazard.level, subject=member.name, text=text, name=hazard.kind)
+            )
         found += [*_unknown(member, config, survey), *_quota(member, config), *_impostor(member, config, survey)]
         if member.unresolved:
             text = f"from {member.host}, names of its configuration do not resolve: {', '.join(member.unresolved)}"
             needed = set(member.unresolved) & reached_at(survey)
-            found.append(Finding(level="danger" if needed else "info", subject=member.name, text=text))
+            found.append(
+                Finding(code="unresolved-name", level="danger" if needed else "info", subject=member.name, text=text)
+            )
     return found
 
 
@@ -58,7 +63,13 @@ def reached_at(survey: Survey) -> set[str]:
 
 
 def refusal(survey: Survey, members: Sequence[MemberEvidence]) -> tuple[str, str]:
-    """Why none of these members may be started by a recovery, and what to change; empty where they may."""
+    """Return the text and the hint of :func:`coded_refusal`; both are empty if there is none."""
+    found = coded_refusal(survey, members)
+    return (found.text, found.hint) if found else ("", "")
+
+
+def coded_refusal(survey: Survey, members: Sequence[MemberEvidence]) -> Refusal | None:
+    """Return the first setting that forbids a recovery to start these members."""
     for member in members:
         config = member.config
         if not isinstance(config, MemberConfig):
@@ -66,7 +77,8 @@ def refusal(survey: Survey, members: Sequence[MemberEvidence]) -> tuple[str, str
         for hazard in config.hazards:
             if hazard.refuses:
                 hint = f"{hazard.remedy} ({hazard.where}), on {member.host}, then type the command again"
-                return f"{member.name}: {hazard.where} has {hazard.setting}: {hazard.effect}", hint
+                text = f"{member.name}: {hazard.where} has {hazard.setting}: {hazard.effect}"
+                return Refusal(code="hazardous-setting", text=text, hint=hint)
         version = program_of(member, survey)
         for setting in _not_defined(config, version):
             if setting.known_in:
@@ -75,8 +87,8 @@ def refusal(survey: Survey, members: Sequence[MemberEvidence]) -> tuple[str, str
                     f"not know ({_known_to(setting.known_in)})"
                 )
                 hint = f"take it out there, or bring a version that knows it, on {member.host}, then type the command again"
-                return text, hint
-    return "", ""
+                return Refusal(code="unknown-flag", text=text, hint=hint)
+    return None
 
 
 def _not_defined(config: MemberConfig, version: str) -> list[Setting]:
@@ -103,6 +115,7 @@ def _unknown(member: MemberEvidence, config: MemberConfig, survey: Survey) -> li
     minor = minor_of(version)
     found = [
         Finding(
+            code="unknown-flag",
             level="danger",
             subject=member.name,
             text=f"{setting.where}: etcd {version} does not know {setting.spelled} and does not start with it "
@@ -120,7 +133,7 @@ def _unknown(member: MemberEvidence, config: MemberConfig, survey: Survey) -> li
     ]
     if passed_over:
         text = f"etcd {version} passes over settings that it does not know: {', '.join(passed_over)}"
-        found.append(Finding(level="info", subject=member.name, text=text))
+        found.append(Finding(code="ignored-setting", level="info", subject=member.name, text=text))
     return found
 
 
@@ -137,8 +150,10 @@ def _quota(member: MemberEvidence, config: MemberConfig) -> list[Finding]:
     sizes = f"its db has {member.db.total_size // _MIB} MiB, the quota is {config.quota // _MIB} MiB"
     if member.db.total_size >= config.quota:
         text = f"{named}: {sizes}: etcd raises NOSPACE at the first write and then takes none; raise the quota, or defragment"
-        return [Finding(level="danger", subject=member.name, text=text)]
-    return [Finding(level="warning", subject=member.name, text=f"{named}: {sizes}: nearly full")]
+        return [Finding(code="quota-exceeded", level="danger", subject=member.name, text=text)]
+    return [
+        Finding(code="quota-nearly-full", level="warning", subject=member.name, text=f"{named}: {sizes}: nearly full")
+    ]
 
 
 def _impostor(member: MemberEvidence, config: MemberConfig, survey: Survey) -> list[Finding]:
@@ -158,4 +173,4 @@ def _impostor(member: MemberEvidence, config: MemberConfig, survey: Survey) -> l
         f"{where} over an empty {config.data_dir}, while {', '.join(others)} {hold} data: an etcd that is started there "
         f"founds a new cluster" + (" of its own" if alone else " together with any other member whose dir is empty")
     )
-    return [Finding(level="danger" if alone else "warning", subject=member.name, text=text)]
+    return [Finding(code="would-bootstrap", level="danger" if alone else "warning", subject=member.name, text=text)]

@@ -57,7 +57,7 @@ def identities(survey: Survey) -> Identities:
     }
     for name, urls in moved.items():
         text = f"the cluster knows it at {', '.join(urls)}, its configuration says another peer URL"
-        findings.append(Finding(level="warning", subject=name, text=text))
+        findings.append(Finding(code="peer-url-changed", level="warning", subject=name, text=text))
     return Identities(twice=twice, copies=copies, spare=spare, moved=moved, findings=tuple(findings))
 
 
@@ -88,7 +88,7 @@ def _twice(members: Sequence[MemberEvidence], findings: list[Finding]) -> dict[s
         if other:
             out[member.name] = other
             text = f"the same files as {other}'s: one disk, which counts once"
-            findings.append(Finding(level="danger", subject=member.name, text=text))
+            findings.append(Finding(code="same-disk", level="danger", subject=member.name, text=text))
         for file in member.disk:
             seen.setdefault(file, member.name)
     return out
@@ -138,6 +138,11 @@ def _copies(
             spare |= {member.name for member in group if member.name != home}
     for name, why in out.items():
         findings.append(
-            Finding(level="danger", subject=name, text=f"{why}; it counts once, and must never start twice")
+            Finding(
+                code="copied-disk",
+                level="danger",
+                subject=name,
+                text=f"{why}; it counts once, and must never start twice",
+            )
         )
     return out, frozenset(spare)

@@ -134,7 +134,8 @@ def _along(
         among = _among(survey.compared, names - set(claims.altered))
         out, tie = outvoted(among)
     findings += [
-        Finding(level="danger", subject=name, text=f"diverged, and outvoted: {why}") for name, why in out.items()
+        Finding(code="data-diverged", level="danger", subject=name, text=f"diverged, and outvoted: {why}")
+        for name, why in out.items()
     ]
     if tie and not ambiguous:
         ambiguous = f"the members' data differs, and none has a majority: {tie}"

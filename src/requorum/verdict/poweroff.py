@@ -168,17 +168,17 @@ def findings(survey: Survey) -> Iterator[Finding]:
                 text = f"not as the shutdown of {when(certificate)} left it: {why}"
                 if isinstance(member.live, LiveEvidence):
                     text += "; if that was done on purpose, requorum startup --force accepts it"
-                yield Finding(level="danger", subject=member.name, text=text)
+                yield Finding(code="shutdown-mismatch", level="danger", subject=member.name, text=text)
         if text := mixed_up(survey):
-            yield Finding(level="warning", subject="cluster", text=text)
+            yield Finding(code="disks-swapped", level="warning", subject="cluster", text=text)
         if vouched(survey) != survey:
             text = (
                 "a log file is cut, yet every disk holds just what the shutdown certified: try requorum startup first"
             )
-            yield Finding(level="warning", subject="cluster", text=text)
+            yield Finding(code="shutdown-covers-truncation", level="warning", subject="cluster", text=text)
         if certificate.snapshots and not any(isinstance(member.live, LiveEvidence) for member in survey.members):
             text = f"{certificate.by} shut it down on {when(certificate)}; a snapshot from before: {certificate.snapshots[0]}"
-            yield Finding(level="info", subject="cluster", text=text)
+            yield Finding(code="shutdown-snapshot", level="info", subject="cluster", text=text)
 
 
 def odd_copies(survey: Survey) -> Iterator[str]:

@@ -30,7 +30,7 @@ def ranked(
         sources = [source for member in cluster.removed for source in _of_member(member, newest, cluster)]
     ahead, saved = from_snapshots(survey, newest, cluster, findings)
     if newest.log is not None and own_words(cluster, "index")[0] > newest.last:
-        findings.append(Finding(level="danger", subject="cluster", text=newest.unproven))
+        findings.append(Finding(code="commit-ahead", level="danger", subject="cluster", text=newest.unproven))
     wrote, who = own_words(cluster, "revision")
     seen = max(survey.seen_revision, wrote)
     if seen > newest.point.revision + ahead:
@@ -42,7 +42,7 @@ def ranked(
             _less(source, min(seen - source.revision, short), why) if source.revision < seen else source
             for source in saved
         ]
-        findings.append(Finding(level="danger", subject="cluster", text=why))
+        findings.append(Finding(code="revision-ahead", level="danger", subject="cluster", text=why))
     elif ahead:
         why = f"a snapshot is {ahead} revisions ahead of every disk: the disks went back in time"
         beside = max((aside.writes for aside in newest.beside), default=0)  # counted already
@@ -57,7 +57,7 @@ def ranked(
         sources, saved = (
             [_less(source, max(held - source.revision, 0), why) for source in some] for some in (sources, saved)
         )
-        findings.append(Finding(level="danger", subject="cluster", text=why))
+        findings.append(Finding(code="db-ahead-of-repair", level="danger", subject="cluster", text=why))
     lives = of_another_life(cluster, newest)
     sources = [_beside_others(source, lives) for source in (*sources, *saved)]
     sources += [

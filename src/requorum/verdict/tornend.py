@@ -30,7 +30,7 @@ def taken_off(survey: Survey, cluster: Electorate) -> tuple[Survey, tuple[Findin
                 f"what its log holds behind entry {last} is damaged, and no other voter has any of it: nobody was told that it "
                 f"was written"
             )
-            findings.append(Finding(level="info", subject=member.name, text=text))
+            findings.append(Finding(code="torn-tail", level="info", subject=member.name, text=text))
             members = tuple(_ending_at(one, last) if one is member else one for one in survey.members)
             merged = tuple(one for one in survey.merged if one.tail.to_index <= last)
             survey = replace(survey, members=members, merged=merged)

@@ -4,6 +4,7 @@ from dataclasses import dataclass
 from typing import Final, Literal
 
 from requorum.survey.evidence import Comparison, Piece, Run
+from requorum.verdict.codes import FindingCode, RefusalCode
 
 Outcome = Literal["healthy", "start as is", "replace members", "rebuild", "nothing to rebuild from", "undecided"]
 Level = Literal["info", "warning", "danger"]
@@ -23,12 +24,14 @@ SNAPSHOT = "snapshot"
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Finding:
     """Something that the operator should know about a member or a file. ``level``: info, warning or danger. A warning
-    that may stand for long has a ``name``, by which an inventory accepts it."""
+    that may stand for long has a ``name``, by which an inventory accepts it. ``code`` says what it is about;
+    ``text`` is for people only."""
 
     level: Level
     subject: str
     text: str
     name: str = ""
+    code: FindingCode = ""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -159,7 +162,8 @@ class Verdict:
 
     ``sources`` are ranked, best first. ``start`` is there when ``kind`` is "start as is". ``refusal`` says why nothing
     may be done although there is something to do it with, ``refusal_hint`` what to change; ``rebuild_refusal`` and
-    ``rebuild_hint`` are the same for a rebuild, where a start as is may be done.
+    ``rebuild_hint`` are the same for a rebuild, where a start as is may be done. ``refusal_code`` and
+    ``rebuild_refusal_code`` are their stable codes.
     ``unsurveyed`` are voters of which nothing was read.
     ``basis`` is the proof, where there is a log. ``differences`` are points of their history at which members do not
     hold the same; ``tie`` says that none of them has a majority: then only the operator can tell who is right. ``rule``: the
@@ -185,6 +189,8 @@ class Verdict:
     refusal_hint: str = ""
     rebuild_refusal: str = ""
     rebuild_hint: str = ""
+    refusal_code: RefusalCode = ""
+    rebuild_refusal_code: RefusalCode = ""
 
     @property
     def source(self) -> Source | None:

@@ -67,7 +67,7 @@ def upgrades(survey: Survey, members: Sequence[MemberEvidence]) -> list[Finding]
                     "; 3.6 does not start on data that is still in the v2 store, and members that were removed under 3.5 "
                     "before 3.5.26 may come back (etcd#20967)"
                 )
-            findings.append(Finding(level="warning", subject=member.name, text=text))
+            findings.append(Finding(code="minor-upgrade", level="warning", subject=member.name, text=text))
     return findings
 
 

@@ -45,10 +45,12 @@ def voter_sets(
         own = member_id(member)
         if known and own and own not in known and _ever_removed(own, counted):
             text = f"not counted: member {own:x} was removed from the cluster"
-            findings.append(Finding(level="danger", subject=member.name, text=text))
+            findings.append(Finding(code="member-removed", level="danger", subject=member.name, text=text))
             continue
         if in_force and own in in_force[-1].learners:
-            findings.append(Finding(level="info", subject=member.name, text="a learner: its vote does not count"))
+            findings.append(
+                Finding(code="learner", level="info", subject=member.name, text="a learner: its vote does not count")
+            )
         kept.append(member)
     return kept, tuple(in_force)
 

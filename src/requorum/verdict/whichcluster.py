@@ -49,7 +49,7 @@ def chosen_cluster(
             continue
         what = "an impostor: a new cluster of its own" if log.cluster_id in alone else "another cluster"
         text = f"not counted: its log belongs to {what} (id {log.cluster_id:x}, not {leading[0]:x})"
-        findings.append(Finding(level="danger", subject=name, text=text))
+        findings.append(Finding(code="other-cluster", level="danger", subject=name, text=text))
     if len(leading) > 1:
         ids = " and ".join(f"{cluster_id:x}" for cluster_id in leading)
         why = f"the disks belong to different clusters ({ids}), and none has more of them"
@@ -65,7 +65,10 @@ def chosen_cluster(
         text = f"it is a cluster of one, although {expected} members are expected: an impostor that started empty?"
         findings.append(
             Finding(
-                level="danger", subject=next(n for n, log in logs.items() if log.cluster_id == leading[0]), text=text
+                code="lone-member",
+                level="danger",
+                subject=next(n for n, log in logs.items() if log.cluster_id == leading[0]),
+                text=text,
             )
         )
         why = f"the only log left belongs to a cluster of one (id {leading[0]:x}), {expected} are expected"

@@ -92,7 +92,11 @@ def witnesses(
         why = _not_born_then(member, logs, founders) or _of_another_life(member, logs)
         if why:
             anew.add(member.name)
-            findings.append(Finding(level="warning", subject=member.name, text=f"its log is no witness: {why}"))
+            findings.append(
+                Finding(
+                    code="wal-recreated", level="warning", subject=member.name, text=f"its log is no witness: {why}"
+                )
+            )
         elif member.name in who.spare:
             why = who.copies.get(member.name, "another disk speaks for its member")
             if not isinstance(member.config, MemberConfig):
@@ -103,7 +107,11 @@ def witnesses(
             why = "it runs with unsafe-no-fsync: what it acknowledged need not be on its disk"
         elif further := _copy_further(member, logs):
             why = f"{further}'s disk holds more of this member's own log: its own went back in time"
-            findings.append(Finding(level="danger", subject=member.name, text=f"its log is no witness: {why}"))
+            findings.append(
+                Finding(
+                    code="disk-rolled-back", level="danger", subject=member.name, text=f"its log is no witness: {why}"
+                )
+            )
         elif further := _folder_further(member):  # which is a finding of its own
             why = f"{further} holds more of its log than its data dir"
         if why:
@@ -112,7 +120,7 @@ def witnesses(
     suspects, text = _forgotten(kept, anew, logs, sets, over) if head is not None else ((), "")
     if not suspects and head is not None:
         suspects, text = _without_votes(kept, anew, logs, sets, head)
-    findings += [Finding(level="danger", subject=name, text=text) for name in suspects]
+    findings += [Finding(code="disk-rolled-back", level="danger", subject=name, text=text) for name in suspects]
     for name in suspects:
         excluded[name] = "it contradicts what a majority must have held"
     return Witnesses(excluded=excluded, suspects=suspects, findings=tuple(findings))
