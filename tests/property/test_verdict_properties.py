@@ -19,6 +19,7 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
+from requorum import legacy
 from requorum.errors import RequorumError
 from requorum.procedures.make import make_plan
 from requorum.procedures.values import Plan
@@ -56,7 +57,7 @@ many = settings(
 more = settings(many, max_examples=600)
 some = settings(many, max_examples=120)
 CLUSTER = 0xC0FFEE00C0FFEE00
-GONE = Unknown(unknown="there is no such folder")
+GONE = Unknown(code="absent", unknown="there is no such folder")
 
 
 @dataclass(frozen=True)
@@ -257,7 +258,7 @@ def _wreck(draw: st.DrawFn, raft: Raft, number: int, damage: str) -> MemberEvide
         deployment=ProcessDeployment(config=f"/etc/m{number}.yaml", log=f"/var/log/m{number}.log"),
         place=_place(number),
         process=ProcessEvidence(pids=(), commands=(), ports=(), locked=False),
-        live=Unknown(unknown="it is not running"),
+        live=Unknown(code="not-running", unknown="it is not running"),
         db=db,
         log=log,
         tail=_tail(voter, db, log),
@@ -322,6 +323,7 @@ def _log(
         end=end,
         reads_from=0,
         refusals=tuple(reasons),
+        refusal_codes=tuple(legacy.upgrade("LogEvidence", {"refusals": reasons})["refusal_codes"]),
         voter_sets=(VoterSet(index=0, voters=ids, learners=()),),
         possible_writes=tuple(Run(first=n, last=n) for n in whole if voter.log[n - 1].writes),
         unreadable=(Run(first=hole, last=hole),) if damage == "hole" else (),

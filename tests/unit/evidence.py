@@ -5,6 +5,7 @@ A member's db stands at one entry, its log goes on to another; holes and bad end
 
 from collections.abc import Sequence
 
+from requorum import legacy
 from requorum.survey.evidence import (
     Binaries,
     Checked,
@@ -28,7 +29,7 @@ from requorum.survey.evidence import (
 )
 
 CLUSTER = 0xC0FFEE00C0FFEE00
-GONE = Unknown(unknown="there is no such folder")
+GONE = Unknown(code="absent", unknown="there is no such folder")
 IDLE = ProcessEvidence(pids=(), commands=(), ports=(), locked=False)
 THREE = (1, 2, 3)
 TOOLS = Binaries(etcd="/opt/etcd", etcdctl="/opt/etcdctl", etcdutl="/opt/etcdutl", version="3.5.30")
@@ -137,6 +138,7 @@ def log(
         end=end,
         reads_from=0,
         refusals=tuple(reasons),
+        refusal_codes=tuple(legacy.upgrade("LogEvidence", {"refusals": reasons})["refusal_codes"]),
         voter_sets=sets or voters((0, THREE)),
         possible_writes=tuple(Run(first=max(run.first, near), last=run.last) for run in runs if run.last >= near),
         unreadable=(Run(first=hole, last=hole),) if hole else (),
@@ -212,7 +214,7 @@ def member(
         deployment=ProcessDeployment(config=f"/etc/m{number}.yaml", log=f"/var/log/m{number}.log"),
         place=lies,
         process=IDLE,
-        live=live or Unknown(unknown="it is not running"),
+        live=live or Unknown(code="not-running", unknown="it is not running"),
         db=its_db,
         log=its_log,
         tail=tail(its_db, its_log, doubts),

@@ -35,7 +35,7 @@ from requorum.verdict.values import Verdict
 
 from .evidence import GONE, THREE, alive, db, log, member, peers, snapshot, survey, voters
 
-DENIED = Unknown(unknown="/d/member/snap/db: Permission denied")
+DENIED = Unknown(code="denied", unknown="/d/member/snap/db: Permission denied")
 
 
 @dataclass(frozen=True)
@@ -65,7 +65,7 @@ def parse(text: str) -> Script:
             revision, _, stands = rest.partition(":")
             pairs = [one.split() for one in stands.split("|")]
             those = tuple(Stand(member=name, value=value) for name, value in pairs)
-            compared.append(Comparison(what=f"the records up to revision {revision}", stands=those))
+            compared.append(Comparison.records(revision, those))
         elif first == "snapshot":
             snapshots.append(snapshot(int(rest), peers(*THREE)))
         elif first == "seen":

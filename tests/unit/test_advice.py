@@ -191,9 +191,11 @@ class TestHowItEnds:
         "third",
         [
             member(
-                3, Unknown(unknown="/d/member/snap/db: Permission denied"), Unknown(unknown="/d/wal: no such folder")
+                3,
+                Unknown(code="denied", unknown="/d/member/snap/db: Permission denied"),
+                Unknown(code="absent", unknown="/d/wal: no such folder"),
             ),
-            member(3, db(90, faults=1), Unknown(unknown="there is no such folder")),
+            member(3, db(90, faults=1), Unknown(code="absent", unknown="there is no such folder")),
         ],
         ids=["permission", "damage"],
     )

@@ -92,7 +92,9 @@ def test_what_is_said_where_there_is_no_source() -> None:
     assert summary(with_around(gone=True), values.NOTHING) == around.NOTHING
     assert "requorum resume R-1" in summary(with_around(gone=True, runs=(HALF,)))
     assert "not all could be read" in summary(with_around(gone=True, unread=(Unread(path="/x", why="denied"),)))
-    silent = replace(evidence.lost(1), around=Unknown(unknown="there is no Python on its host to look around with"))
+    silent = replace(
+        evidence.lost(1), around=Unknown(code="no-python", unknown="there is no Python on its host to look around with")
+    )
     assert "not all could be read" in summary(silent)
 
 
@@ -136,7 +138,7 @@ def test_it_survives_being_saved() -> None:
     raw = msgspec.to_builtins(survey)
     del raw["members"][0]["around"]
     old = codec.decode(msgspec.json.encode(raw), Survey)
-    assert old.members[0].around == Unknown(unknown="not looked for")
+    assert old.members[0].around == Unknown(code="skipped", unknown="not looked for")
 
 
 def test_a_rebuild_that_drops_v2_keys_wants_a_word() -> None:
@@ -214,9 +216,9 @@ def test_of_two_folders_that_hold_more_the_later_db_goes_first() -> None:
         members.append(replace(copied, around=Around(folders=(beside,))))
         saved.append(replace(evidence.snapshot(revision, evidence.peers(1, 2, 3)), path=f"{folder}/db", found=True))
     same = tuple(
-        Comparison(
-            what="the records up to revision 90",
-            stands=(Stand(member="m1", value="1f"), Stand(member=snapshot.name, value="1f")),
+        Comparison.records(
+            90,
+            (Stand(member="m1", value="1f"), Stand(member=snapshot.name, value="1f")),
         )
         for snapshot in saved
     )
@@ -250,9 +252,9 @@ def test_a_folder_beside_a_member_that_was_booted_anew() -> None:
     young[0] = replace(young[0], around=Around(folders=(beside,)))
     old = evidence.member(2, evidence.db(890), evidence.log(2, 900, terms=[(1, 1), (4, 2), (800, 3)]))
     saved = replace(evidence.snapshot(940, evidence.peers(1, 2, 3)), path=beside.db, found=True)
-    same = Comparison(
-        what="the records up to revision 890",
-        stands=(Stand(member="m2", value="1f"), Stand(member=saved.name, value="1f")),
+    same = Comparison.records(
+        890,
+        (Stand(member="m2", value="1f"), Stand(member=saved.name, value="1f")),
     )
     survey = evidence.survey(young[0], old, young[1], snapshots=[saved])
     fork = Fork(index=5, term=2, groups=(("m1", "m3"), ("m2",)))
@@ -267,9 +269,9 @@ def test_a_snapshot_that_is_ahead_goes_before_the_disks(verified: bool) -> None:
     """However much the disks hold: it is there, too."""
     member = evidence.member(1, evidence.db(5000), evidence.log(1, 5003))
     saved = evidence.snapshot(5050, evidence.peers(1, 2, 3))
-    same = Comparison(
-        what="the records up to revision 5000",
-        stands=(Stand(member="m1", value="1f"), Stand(member=saved.name, value="1f")),
+    same = Comparison.records(
+        5000,
+        (Stand(member="m1", value="1f"), Stand(member=saved.name, value="1f")),
     )
     survey = evidence.survey(member, evidence.lost(2), evidence.lost(3), snapshots=[saved])
     verdict = decide(replace(survey, verified=verified, compared=(same,) if verified else ()))

@@ -82,9 +82,7 @@ def test_a_restored_db_beside_the_log_of_another_restore(of: tuple[int, ...], fi
 def test_what_a_removed_member_holds_too_is_not_lost() -> None:
     """A db that does not count holds what the log of a member wrote that is none any more: nothing is given up with it."""
     one = member(1, db(3, revision=900, of=peers(7, 8, 9)), log(1, 3, sets=voters((3, (1, 2, 3)))))
-    same = Comparison(
-        what="the records up to revision 900", stands=(Stand(member="m1", value="1f"), Stand(member="m4", value="1f"))
-    )
+    same = Comparison.records(900, (Stand(member="m1", value="1f"), Stand(member="m4", value="1f")))
     assert check([one], [same]).elsewhere == frozenset()
     assert check([one], [same], ["m4"]).elsewhere == {"m1"}
 

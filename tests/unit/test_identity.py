@@ -30,7 +30,7 @@ def copied(number: int, of: int) -> MemberEvidence:
 
 def plain(one: MemberEvidence) -> MemberEvidence:
     """A data dir that was copied from its host: it comes without a configuration."""
-    return dataclasses.replace(one, config=Unknown(unknown="plain data dirs come without one"))
+    return dataclasses.replace(one, config=Unknown(code="skipped", unknown="plain data dirs come without one"))
 
 
 def test_one_disk_named_twice_counts_once() -> None:

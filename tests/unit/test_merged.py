@@ -180,7 +180,7 @@ def test_a_quick_reading_compares_what_dbs_of_one_index_say() -> None:
 def differing(*values: str) -> Survey:
     """Three sound members that hold what ``values`` say."""
     stands = tuple(Stand(member=f"m{number}", value=value) for number, value in enumerate(values, 1))
-    compared = (Comparison(what="the records up to revision 90", stands=stands),)
+    compared = (Comparison.records(90, stands),)
     return replace(survey(evidence.sound(1), evidence.sound(2), evidence.sound(3)), compared=compared)
 
 

@@ -363,7 +363,9 @@ class TestRefusals:
 
     def test_plain_dirs_cannot_be_recovered_in_place(self) -> None:
         """Without a configuration nobody knows how a member is to run."""
-        without = dataclasses.replace(holed(2), config=Unknown(unknown="plain data dirs come without one"))
+        without = dataclasses.replace(
+            holed(2), config=Unknown(code="skipped", unknown="plain data dirs come without one")
+        )
         with pytest.raises(Refused, match="plain data dirs"):
             plan_of(survey(holed(1), without, holed(3)))
 

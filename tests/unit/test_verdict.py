@@ -404,7 +404,7 @@ class TestMembership:
             "it was made anew beside it"
         )
         same = tuple(Stand(member=f"m{number}", value="a") for number in (1, 3))
-        rebuilt = Comparison(what=f"the records up to revision {its_db.revision}", stands=same)
+        rebuilt = Comparison.records(its_db.revision, same)
         beside = dataclasses.replace(survey(sound(1), sound(2), before), compared=(rebuilt,))
         assert "at most 10 writes lost" in decide(beside).summary, "it was rebuilt from its db, without its log's end"
 
@@ -820,9 +820,9 @@ class TestAnotherLife:
     def evidence(*, found: bool) -> Survey:
         """Three young disks, and an old snapshot that is far ahead of them, with other records."""
         saved = dataclasses.replace(snapshot(350, peers(1, 2, 3)), found=found)
-        differ = Comparison(
-            what="the records up to revision 90",
-            stands=(Stand(member="m1", value="1f"), Stand(member=saved.name, value="2a")),
+        differ = Comparison.records(
+            90,
+            (Stand(member="m1", value="1f"), Stand(member=saved.name, value="2a")),
         )
         return dataclasses.replace(survey(sound(1), sound(2), sound(3), snapshots=[saved]), compared=(differ,))
 
@@ -851,7 +851,7 @@ class TestNotSeen:
         if how == "unreachable":
             third = dataclasses.replace(third, reachable=False)
         else:
-            denied = Unknown(unknown="/var/lib/m3/member/snap/db: Permission denied")
+            denied = Unknown(code="denied", unknown="/var/lib/m3/member/snap/db: Permission denied")
             third = dataclasses.replace(third, db=denied, log=denied)
         verdict = decide(survey(*serving, third))
         assert verdict.kind == values.REPLACE_MEMBERS
@@ -911,7 +911,7 @@ def test_a_backup_that_was_restored_on_one_member_alone(joined: bool, reached: i
     first = restored(member(1, db(last, revision=57 + last), log(1, last, commit=last)), 3)
     others = [restored(member(n, db(reached + 6, revision=reached), log(n, reached + 6)), 0) for n in (2, 3)]
     stands = (Stand(member="m1", value="a"), Stand(member="m2", value="b"), Stand(member="m3", value="b"))
-    other = Comparison(what=f"the records up to revision {min(60, reached)}", stands=stands)
+    other = Comparison.records(min(60, reached), stands)
     verdict = decide(dataclasses.replace(survey(first, *others), compared=(other,)))
     assert (verdict.rule, verdict.kind) == ("H", values.UNDECIDED), verdict.summary
     assert {source.member for source in verdict.sources} == {"m1", "m2", "m3"}
@@ -1076,7 +1076,7 @@ def test_what_only_the_second_computation_finds_is_in_the_table() -> None:
     gone = member(1, db(90), log(1, 103, commit=96, sets=sets), of=(1, 2, 3, 4))
     left = member(4, db(90), log(4, 100, commit=96, sets=sets), of=(1, 2, 3, 4))
     stands = (Stand(member="m1", value="a"), Stand(member="m4", value="a"))
-    same = (Comparison(what="the records up to revision 90", stands=stands),)
+    same = (Comparison.records(90, stands),)
     verdict = decide(dataclasses.replace(survey(gone, lost(2), lost(3), left), compared=same))
     assert verdict.kind == "undecided"
     assert "lacks 3 entries that m1 still hold" in verdict.summary
@@ -1205,7 +1205,7 @@ def test_a_db_that_does_not_count_holds_nothing_more(value: str, rule: str) -> N
     refuted = dataclasses.replace(db(200), footing=Footing(kind="refuted", index=0, why="of another life"))
     stands = (Stand(member="m1", value="1f"), Stand(member="m2", value=value))
     evidence = survey(member(1, refuted, log(1, 100)), sound(2), lost(3))
-    same = Comparison(what=f"the records up to revision {refuted.revision}", stands=stands)
+    same = Comparison.records(refuted.revision, stands)
     verdict = decide(dataclasses.replace(evidence, compared=(same,)))
     assert verdict.rule == rule, verdict.summary
     assert {source.loss.known for source in verdict.sources if source.member == "m2"} == {rule == "J"}
@@ -1262,7 +1262,7 @@ def test_a_promoted_learner_does_not_know_it_yet() -> None:
 
 def test_settings_that_cannot_be_read_are_no_lost_disk() -> None:
     """A path that was mistyped in the inventory: nobody has looked at the disk."""
-    missing = Unknown(unknown="/etc/m3.yml: No such file or directory")
+    missing = Unknown(code="absent", unknown="/etc/m3.yml: No such file or directory")
     unseen = dataclasses.replace(lost(3), config=missing, data_dir="", db=missing, log=missing, process=missing)
     three = [dataclasses.replace(unseen, name=name) for name in ("m1", "m2", "m3")]
     assert decide(survey(*three)).kind == "undecided"
@@ -1294,8 +1294,8 @@ def test_a_restored_disk_of_another_history_holds_what_it_was_restored_from() ->
     same = tuple(Stand(member=f"m{number}", value="a") for number in (1, 2, 3))
     differ = (Stand(member="m1", value="b"), *same[1:])
     compared = (
-        Comparison(what="the records up to revision 21", stands=same),
-        Comparison(what="the records up to revision 171", stands=differ),
+        Comparison.records(21, same),
+        Comparison.records(171, differ),
     )
     verdict = decide(dataclasses.replace(survey(*members), forks=(apart,), compared=compared, logs_compared=True))
     losses = {source.member: source.loss for source in verdict.sources}
@@ -1314,7 +1314,7 @@ def test_a_disk_that_was_restored_with_its_revision_raised_holds_no_more() -> No
 
 def _untied(held: str, its: str, revision: int) -> tuple[Comparison, ...]:
     stands = (Stand(member="m3", value=held), Stand(member="m1", value=its))
-    return (Comparison(what=f"the records up to revision {revision}", stands=stands),)
+    return (Comparison.records(revision, stands),)
 
 
 @pytest.mark.parametrize(

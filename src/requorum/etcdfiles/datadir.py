@@ -64,7 +64,7 @@ def kind_of(path: str) -> str:
             return "data dir"
         inside = sorted(folder for folder in (os.path.join(path, name) for name in names) if _holds_any(folder))
         where = f"; but {inside[0]} holds a member: give that" if inside else ""
-        raise EtcdFileError(path, f"no etcd data dir: there is no member/ in it, and no WAL file{where}")
+        raise EtcdFileError(path, f"no etcd data dir: there is no member/ in it, and no WAL file{where}", "absent")
     name = os.path.basename(path)
     if waldir.SEGMENT_NAME.match(name):
         return "wal"
@@ -104,7 +104,7 @@ def _kind_by_content(path: str) -> str:
     except OSError as err:
         raise EtcdFileError(path, err.strerror or str(err)) from err
     if size == 0:
-        raise EtcdFileError(path, "the file is empty")
+        raise EtcdFileError(path, "the file is empty", "empty")
     if int.from_bytes(head[16:20], "little") == bbolt.MAGIC or (size >= 1024 and not head.strip(b"\0")):
         return "db"
     if len(head) >= 12 and head[8:10] == b"\x08\x04":

@@ -5,7 +5,7 @@ import os
 import stat
 import time
 from dataclasses import dataclass
-from typing import Optional, Set
+from typing import Literal, Optional, Set
 
 BAD_SECTOR = (errno.EIO, errno.ENODATA, errno.EBADMSG, errno.EUCLEAN)
 """What reading says of a bad sector, and of a block whose checksum or whose place the file system finds wrong."""
@@ -16,13 +16,33 @@ MOST_BAD_SECONDS = 120.0
 """So many blocks of a file are stepped over, and so long is waited for them: a disk may take half a minute for each."""
 
 
+FileErrorCode = Literal["absent", "empty", "invalid", "denied", "io-error", "changed", "no-python", "failed"]
+
+
+def code_of_errno(number: Optional[int]) -> FileErrorCode:
+    """Classify an errno. Only ENOENT proves that nothing is there."""
+    if number == errno.ENOENT:
+        return "absent"
+    if number in (errno.EACCES, errno.EPERM):
+        return "denied"
+    if number in (errno.EISDIR, errno.ENOTDIR, errno.ESPIPE, errno.EINVAL):
+        return "invalid"
+    return "failed" if number is None else "io-error"
+
+
 class EtcdFileError(Exception):
     """A file that cannot be used for what was asked of it. The message names the file and the reason."""
 
-    def __init__(self, path: str, why: str) -> None:
+    def __init__(self, path: str, why: str, code: FileErrorCode = "invalid") -> None:
         super().__init__(f"{path}: {why}")
         self.path = path
         self.why = why
+        self._code = code
+
+    @property
+    def code(self) -> FileErrorCode:
+        """The code of the OSError that it was raised from, else the one that was given."""
+        return code_of_errno(self.__cause__.errno) if isinstance(self.__cause__, OSError) else self._code
 
 
 class Unreadable(EtcdFileError):

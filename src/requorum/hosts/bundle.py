@@ -51,6 +51,8 @@ SENT = (
     "survey/applied.py",
     "survey/around.py",
     "survey/around_values.py",
+    "survey/causes.py",
+    "survey/codes.py",
     "survey/disks.py",
     "survey/evidence.py",
     "survey/logs.py",

@@ -58,6 +58,11 @@ class ExitedNonZero(ProgramError):
     """It ended with another status than 0."""
 
 
+def reports_denied(output: str) -> bool:
+    """Return whether another program's error output reports missing permissions. Its exit status does not tell."""
+    return "permission denied" in output.lower()
+
+
 def last_line(text: str) -> str:
     """The last line that is not empty: where programs say what is wrong. etcd's begin it with "Error: ", which our own
     message says already."""

@@ -40,8 +40,15 @@ from requorum.hosts.programs import Completed
 P = ParamSpec("P")
 T = TypeVar("T")
 
-MISSING, EXISTS = 44, memberscripts.EXISTS
-_NOTE = {MISSING: errno.ENOENT, EXISTS: errno.EEXIST}
+MISSING, EXISTS, DENIED = 44, memberscripts.EXISTS, 49
+_NOTE = {MISSING: errno.ENOENT, EXISTS: errno.EEXIST, DENIED: errno.EACCES}
+_MUST_EXIST = (
+    '[ -e "$1" ] || { n=$(readlink -m -- "$1"); while [ -n "$n" ] && [ ! -e "$n" ]; do n=${n%/*}; done; '
+    f'[ -d "$n/" ] && [ ! -x "$n/" ] && exit {DENIED}; exit {MISSING}; }}; '
+)
+"""Exits unless ``$1`` exists. ``test -e`` also fails below a directory that may not be searched, which is not absence."""
+MUST_BE_READABLE = _MUST_EXIST + f'[ -r "$1" ] && {{ [ ! -d "$1" ] || [ -x "$1" ]; }} || exit {DENIED}; '
+"""Exits with MISSING or DENIED unless the file or directory ``$1`` can be read."""
 
 
 class Shell:
@@ -166,7 +173,7 @@ def _which(host: Shell, name: str, folders: Sequence[Any]) -> Path | None:
 
 
 def _read_file(host: Shell, path: Path) -> bytes:
-    status, out, err = host.sh(f'[ -e "$1" ] || exit {MISSING}; [ -f "$1" ] || exit 46; exec cat -- "$1"', path)
+    status, out, err = host.sh(MUST_BE_READABLE + '[ -f "$1" ] || exit 46; exec cat -- "$1"', path)
     if status:
         number = _NOTE.get(status, errno.EINVAL)
         raise OSError(number, os.strerror(number) if status in _NOTE else err or "not a regular file", str(path))
@@ -388,7 +395,7 @@ THERE: dict[Callable[..., Any], Callable[..., Any]] = {
     ),
     trees.sync_tree: lambda host, path: host.do('exec sync -f -- "$1"', path, seconds=600),
     files.sha256_of: lambda host, path: host.do('sha256sum -- "$1" | cut -d" " -f1', path, seconds=1800).strip(),
-    files.size_of: lambda host, path: int(host.do(f'[ -e "$1" ] || exit {MISSING}; stat -c %s -- "$1"', path)),
+    files.size_of: lambda host, path: int(host.do(_MUST_EXIST + 'stat -c %s -- "$1"', path)),
     files.size_if_there: _size_if_there,
     files.finish_part: lambda host, part, target, sha256, found="": (
         host.do(_FINISH, part, target, sha256, seconds=1800).strip() == "yes"

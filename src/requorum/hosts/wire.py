@@ -8,13 +8,14 @@ from __future__ import annotations
 
 import base64
 import dataclasses
+import errno
 import importlib
 import os
 from pathlib import Path
-from typing import Any
+from typing import Any, get_args
 
 from requorum.errors import RequorumError
-from requorum.etcdfiles.faults import EtcdFileError
+from requorum.etcdfiles.faults import EtcdFileError, FileErrorCode
 from requorum.hosts import programs
 
 
@@ -86,12 +87,21 @@ def encode_error(err: BaseException) -> dict[str, Any]:
     if isinstance(err, OSError):
         return {"os": [err.errno, err.strerror, _text(err.filename), _text(err.filename2)]}
     if isinstance(err, EtcdFileError):
-        return {"file": [err.path, err.why]}
+        return {"file": [err.path, err.why, err.code]}
     if isinstance(err, programs.ProgramError):
         return {"program": [type(err).__name__, list(err.argv), err.what, err.detail]}
     if isinstance(err, RequorumError):
-        return {"ours": [err.message, err.hint, err.changed]}
+        return {"ours": [err.message, err.hint, err.changed, _errno_of(err)]}
     return {"other": f"{type(err).__name__}: {err}"}
+
+
+def _errno_of(err: BaseException | None) -> int | None:
+    """Return the errno behind an error. A traceback does not travel, and the survey classifies errors by it."""
+    while err is not None and not isinstance(err, OSError):
+        if isinstance(err, programs.ProgramError) and programs.reports_denied(err.detail):
+            return errno.EACCES
+        err = err.__cause__
+    return None if err is None else err.errno
 
 
 def _text(name: Any) -> str | None:
@@ -123,11 +133,14 @@ def _error_of(kind: str, told: Any) -> Exception:
         found = next((one for one in kinds if one.__name__ == name), programs.ProgramError)
         return _expected(found, [_said(word) for word in argv], _said(what), _said(detail))
     if kind == "file":
-        path, why = map(_said, told)
-        return _expected(EtcdFileError, path, why)
+        path, why, code = map(_said, told)
+        return _expected(EtcdFileError, path, why, code if code in get_args(FileErrorCode) else "failed")
     if kind == "ours":
-        message, hint, changed = map(_said, told)
-        return RequorumError(message, hint=hint, changed=changed)
+        message, hint, changed, number = told
+        err = RequorumError(_said(message), hint=_said(hint), changed=_said(changed))
+        if isinstance(number, int):
+            err.__cause__ = OSError(number, "")
+        return err
     return WireFault(f"on the host: {_said(told)}")
 
 

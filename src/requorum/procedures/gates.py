@@ -5,6 +5,7 @@ from collections.abc import Sequence
 
 from requorum.errors import NoSource, Refused, Unreachable, UsageError
 from requorum.procedures import ahead
+from requorum.survey.codes import HOLDS_NOTHING
 from requorum.survey.evidence import LiveEvidence, MemberEvidence, Survey, Unknown
 from requorum.verdict import around, hazards, values
 from requorum.verdict.findings import certificate_faults, not_seen
@@ -43,7 +44,7 @@ def pass_all(
 
 def _read_first(survey: Survey) -> str:
     """What lets the members' files be read that this user, or this inventory, did not find; empty where all were."""
-    if any(isinstance(member.db, Unknown) and "ermission denied" in member.db.unknown for member in survey.members):
+    if any(isinstance(member.db, Unknown) and member.db.code == "denied" for member in survey.members):
         return "type it again as root (sudo; on other hosts: -b): this user may not read the members' files"
     unread = [
         member.config.unknown
@@ -247,25 +248,16 @@ def unread_parts(survey: Survey) -> tuple[str, ...]:
     for member in survey.members:
         for part, evidence in (("db", member.db), ("log", member.log)):
             if isinstance(evidence, Unknown):
-                if not _is_absent(evidence.unknown):
+                if evidence.code not in HOLDS_NOTHING:
                     out.append(f"{member.name}'s {part} ({evidence.unknown})")
             elif evidence.faults:
                 out.append(f"{member.name}'s {part} ({evidence.faults[0].detail})")
     out += [
         f"{snapshot.path} ({snapshot.db.unknown})"
         for snapshot in survey.snapshots
-        if isinstance(snapshot.db, Unknown) and any(word in snapshot.db.unknown for word in _UNREADABLE)
+        if isinstance(snapshot.db, Unknown) and snapshot.db.code not in (*HOLDS_NOTHING, "invalid")
     ]
     return tuple(out)
-
-
-_UNREADABLE = ("Permission denied", "not permitted", "Input/output error", "cannot be read at byte", "be reached")
-_ABSENT = ("No such file", "no such folder", "there is no", "no WAL file", "is empty", "no etcd data dir")
-
-
-def _is_absent(why: str) -> bool:
-    """Whether something was looked for and is not there: then it was read as far as it can be."""
-    return any(word in why for word in _ABSENT)
 
 
 def chosen_against(verdict: Verdict, source: Source) -> tuple[str, ...]:

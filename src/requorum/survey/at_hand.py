@@ -30,7 +30,7 @@ def find(connection: Connection, deployment: Deployment, config: MemberConfig) -
     except RequorumError as err:
         if deployment.image:
             return _tools_in_container(connection, deployment, config, err.message)
-        return Unknown(unknown=err.message)
+        return Unknown(code="failed", unknown=err.message)
 
 
 def _fits(etcd_binaries: Binaries, deployment: Deployment) -> bool:
@@ -53,7 +53,7 @@ def _tools_in_container(
             continue
         if _fits(etcd_binaries, deployment):
             return etcd_binaries
-    return Unknown(unknown=f"{why}; they are taken out of the image {deployment.image}")
+    return Unknown(code="skipped", unknown=f"{why}; they are taken out of the image {deployment.image}")
 
 
 def version_of_images(members: Sequence[MemberEvidence]) -> str:

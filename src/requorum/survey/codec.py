@@ -1,7 +1,8 @@
 """Surveys (and what is made of them) out of JSON, on another machine perhaps.
 
 msgspec writes every value, but reads no union of two dataclasses; ours are all "something, or why it is unknown", and
-an :class:`~requorum.survey.evidence.Unknown` is known by its only key.
+an :class:`~requorum.survey.evidence.Unknown` is known by its keys. Values saved without codes get them here
+(:mod:`requorum.legacy`).
 """
 
 import dataclasses
@@ -11,7 +12,7 @@ from typing import Any, TypeVar
 
 import msgspec
 
-from requorum import decoding
+from requorum import decoding, legacy
 from requorum.errors import UsageError
 from requorum.survey.evidence import Unknown
 
@@ -40,7 +41,7 @@ def decode(raw: bytes, kind: type[T]) -> T:
 def _build(data: Any, kind: Any) -> Any:
     origin, args = typing.get_origin(kind), typing.get_args(kind)
     if origin in (types.UnionType, typing.Union):
-        if Unknown in args and isinstance(data, dict) and set(data) == {"unknown"}:
+        if Unknown in args and isinstance(data, dict) and set(data) - {"code"} == {"unknown"}:
             return _build(data, Unknown)
         if data is None and type(None) in args:
             return None
@@ -51,7 +52,10 @@ def _build(data: Any, kind: Any) -> Any:
     if isinstance(kind, type) and dataclasses.is_dataclass(kind):
         if not isinstance(data, dict):
             raise TypeError(f"expected an object for {kind.__name__}")
+        data = legacy.upgrade(kind.__name__, data)
         hints = typing.get_type_hints(kind)
         known = {field.name for field in dataclasses.fields(kind)}
         return kind(**{name: _build(value, hints[name]) for name, value in data.items() if name in known})
+    if origin is typing.Literal and legacy.UNSPECIFIED in args and isinstance(data, str) and data not in args:
+        return legacy.UNSPECIFIED  # a code of a later version
     return decoding.from_builtins(data, kind)

@@ -6,7 +6,7 @@ Pure; the comparing itself is in :mod:`requorum.survey.comparing`.
 from collections import Counter
 from collections.abc import Sequence
 
-from requorum.survey.evidence import NOT_COMPARED, Comparison, MemberEvidence
+from requorum.survey.evidence import Comparison, MemberEvidence
 from requorum.survey.lineage import highest_revision
 
 
@@ -32,7 +32,7 @@ def outvoted(compared: Sequence[Comparison]) -> tuple[dict[str, str], str]:
 
 def not_compared(member: MemberEvidence, untied: Sequence[Comparison]) -> bool:
     """Whether nobody knows if a disk that no log ties to the others holds what they do."""
-    return any(one.what == NOT_COMPARED for one in _of(member, untied))
+    return any(one.kind == "not-compared" for one in _of(member, untied))
 
 
 def not_found_again(member: MemberEvidence, untied: Sequence[Comparison]) -> int:

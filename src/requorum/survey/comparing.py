@@ -159,7 +159,9 @@ def _held_against_logs(
         why = f"{told.beyond} of its revisions come on top of all that the log beside it wrote"
         tied = Footing(kind="unclear", index=log.last_index + told.beyond, why=why)
         db = dataclasses.replace(db, footing=tied, applied_index=tied.index)
-        member = dataclasses.replace(member, tail=Unknown(unknown="the data of the db goes beyond the log"))
+        member = dataclasses.replace(
+            member, tail=Unknown(code="undetermined", unknown="the data of the db goes beyond the log")
+        )
     elif told.whole and told.records and not told.why:
         db = dataclasses.replace(db, of_its_log=True)
     return dataclasses.replace(member, db=db)
@@ -237,12 +239,7 @@ def _keys(members: Sequence[MemberEvidence], connection_of: Callable[[MemberEvid
             except RequorumError:
                 continue
             known[member.name] = dict(zip(asked, states, strict=True))
-    return [
-        Comparison(
-            what=f"the records up to revision {revision}", stands=_stands(dbs, known, revision, compacted[revision])
-        )
-        for revision in revisions
-    ]
+    return [Comparison.records(revision, _stands(dbs, known, revision, compacted[revision])) for revision in revisions]
 
 
 def _with_snapshots(
@@ -315,7 +312,7 @@ def _compared(member: MemberEvidence, other: MemberEvidence | SnapshotEvidence, 
         return None
     revision, mine, its = pair
     stands = (Stand(member=member.name, value=mine), Stand(member=other.name, value=its))
-    return Comparison(what=f"the records up to revision {revision}", stands=stands)
+    return Comparison.records(revision, stands)
 
 
 def _same_time(db: DbEvidence, here: Connection, saved: DbEvidence, there: Connection, upto: int = 0) -> _Pair:
@@ -405,9 +402,9 @@ def _revision_after(
     agreeing = {
         member.name for member in members if term and _term(member, index) == term
     }  # one term, so one history up to it
-    return Comparison(
-        what=f"the revision after entry {index}",
-        stands=tuple(
+    return Comparison.revisions(
+        index,
+        tuple(
             Stand(member=name, value=str(db.revision + count(within(tail.writes, 0, index))))
             for name, db, tail in those
             if name in agreeing and tail.from_index <= index <= tail.to_index

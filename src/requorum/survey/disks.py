@@ -26,7 +26,7 @@ from requorum.etcdfiles.wal.hashes import EntryHashes
 from requorum.etcdfiles.wal.waldir import Log
 from requorum.hosts import processes
 from requorum.hosts.bounds import made_of_parts, within
-from requorum.survey import applied, logs, readings
+from requorum.survey import applied, causes, logs, readings
 from requorum.survey.evidence import (
     Checked,
     DbEvidence,
@@ -93,16 +93,17 @@ def _read_member(
     if log is not None and log.hashes is not None and isinstance(log_evidence, LogEvidence):
         _HASHES[log_evidence.wal_dir] = log.hashes
     if facts is None:
-        return why_no_db, log_evidence, Unknown(unknown="there is no db to replay the log onto")
+        return why_no_db, log_evidence, Unknown(code="undetermined", unknown="there is no db to replay the log onto")
     if log is not None and begun_anew(facts, log, in_full=in_full):
         log_evidence = Unknown(
+            code="invalid",
             unknown=f"{log.wal_dir}: it was begun anew beside a db that is at entry {facts.consistent_index}: up to there etcd "
-            f"swallows all that is written, and answers no client"
+            f"swallows all that is written, and answers no client",
         )
         log = None
     if log is None and _blank(facts):
-        empty = Unknown(unknown="it is empty: etcd made it, and no cluster has written to it")
-        return empty, log_evidence, Unknown(unknown="there is no db to replay the log onto")
+        empty = Unknown(code="empty", unknown="it is empty: etcd made it, and no cluster has written to it")
+        return empty, log_evidence, Unknown(code="undetermined", unknown="there is no db to replay the log onto")
     tied = footing.footing_of(facts, log) if log else None
     if log is not None and tied is None and _too_near(facts, log):
         with contextlib.suppress(EtcdFileError):
@@ -115,12 +116,12 @@ def _read_member(
             log = waldir.read_log(log.wal_dir, keep_after=max(moved - logs.LOOK_BACK, 0))
         except EtcdFileError as err:
             log, moved = None, facts.consistent_index
-            log_evidence = Unknown(unknown=str(err))
+            log_evidence = causes.unknown_of(err)
     near = sorted(log.entries.values(), key=lambda entry: entry.index) if log else []
     try:
         verified = readings.read(layout.db, simulate.keys_wanted(near)) if in_full else None
     except EtcdFileError as err:
-        return Unknown(unknown=str(err)), log_evidence, Unknown(unknown="the db cannot be read")
+        return causes.unknown_of(err), log_evidence, Unknown(code="undetermined", unknown="the db cannot be read")
     if verified is not None and verified.sound:
         _STATES[layout.db] = verified.states
     applied_to = facts.consistent_index
@@ -130,11 +131,15 @@ def _read_member(
         applied_to = applied.applied_index(facts, log, verified, tied)
     db = db_evidence(facts, verified, applied_to, tied)
     if log is None:
-        return db, log_evidence, Unknown(unknown="there is no log that can be read")
+        return db, log_evidence, Unknown(code="undetermined", unknown="there is no log that can be read")
     if facts.damage:
-        return db, log_evidence, Unknown(unknown="the db is damaged")
+        return db, log_evidence, Unknown(code="undetermined", unknown="the db is damaged")
     if tied is not None and tied.kind == footing.UNCLEAR:
-        return db, log_evidence, Unknown(unknown="at which entry the data of the db ends is not certain")
+        return (
+            db,
+            log_evidence,
+            Unknown(code="undetermined", unknown="at which entry the data of the db ends is not certain"),
+        )
     return db, log_evidence, _tail(facts, log, verified, applied_to)
 
 
@@ -184,7 +189,7 @@ def read_snapshot(path: str, host: str, *, in_full: bool) -> SnapshotEvidence:
     try:
         verified = readings.read(path) if in_full else None
     except EtcdFileError as err:
-        return SnapshotEvidence(path=path, host=host, db=Unknown(unknown=str(err)))
+        return SnapshotEvidence(path=path, host=host, db=causes.unknown_of(err))
     if verified is not None and verified.sound:
         _STATES[path] = verified.states
     return SnapshotEvidence(path=path, host=host, db=db_evidence(facts, verified, facts.consistent_index))
@@ -227,7 +232,7 @@ def provenance_of(
 ) -> tuple[Provenance, Footing | Unknown]:
     """A db's records, held against the log beside it (none where ``wal_dir`` is empty), and against the entries of another,
     encoded (:mod:`requorum.etcdfiles.replay.provenance`); and, where there is none beside it, what ties it to those."""
-    nothing = Unknown(unknown="no log is beside it")
+    nothing = Unknown(code="undetermined", unknown="no log is beside it")
     facts, _ = _facts(db)
     try:
         log = waldir.read_log(wal_dir, keep_after=1 << 62) if wal_dir else None
@@ -252,7 +257,7 @@ def tied_to(db: str, brought: tuple[bytes, ...], *, begins_empty: bool) -> Footi
             applied.tied_to(facts, [messages.decode_entry(raw) for raw in brought], begins_empty=begins_empty)
         )
     except WireError as err:
-        return Unknown(unknown=str(err))
+        return causes.unknown_of(err)
 
 
 @made_of_parts
@@ -290,9 +295,9 @@ def _segments(wal_dir: str) -> list[waldir.Segment]:
 
 def _facts(path: str) -> tuple[DbFacts | None, Unknown]:
     try:
-        return dbfile.read_facts(path), Unknown(unknown="")
+        return dbfile.read_facts(path), Unknown(code="skipped", unknown="")
     except EtcdFileError as err:
-        return None, Unknown(unknown=str(err))
+        return None, causes.unknown_of(err)
 
 
 def _blank(facts: DbFacts) -> bool:
@@ -304,7 +309,7 @@ def db_evidence(
     facts: DbFacts, verified: Verified | None, applied: int, tied: footing.Footing | None = None
 ) -> DbEvidence:
     """What is said of a db: from a few pages, from a full reading, and from the log beside it."""
-    checked: Checked | Unknown = Unknown(unknown="only a few pages were read; --verify reads all")
+    checked: Checked | Unknown = Unknown(code="skipped", unknown="only a few pages were read; --verify reads all")
     damage = facts.damage
     if verified is not None:
         damage = tuple(dict.fromkeys((*facts.damage, *verified.damage)))
@@ -345,7 +350,7 @@ def db_evidence(
 
 def _footing(tied: footing.Footing | None) -> Footing | Unknown:
     if tied is None:
-        return Unknown(unknown="no entry of its log can be compared with it")
+        return Unknown(code="undetermined", unknown="no entry of its log can be compared with it")
     return Footing(kind=tied.kind, index=tied.index, extra=tied.extra, why=tied.why)  # type: ignore[arg-type]
 
 
@@ -366,7 +371,7 @@ def _tail(facts: DbFacts, log: Log, verified: Verified | None, applied_to: int) 
     last = log.readable_to(applied_to + 1)
     entries: list[Entry] = [log.entries[index] for index in range(applied_to + 1, last + 1) if index in log.entries]
     if len(entries) != last - applied_to:
-        return Unknown(unknown="the log does not reach back to the db")
+        return Unknown(code="undetermined", unknown="the log does not reach back to the db")
     term = (log.term_at(last) or facts.term) if last > applied_to else facts.term
     return _replayed(facts, entries, verified, applied_to, last, term)
 
@@ -398,7 +403,7 @@ def replay(
             entries[entry.index] = entry
         ordered = [entries[index] for index in sorted(entries)]
         if not ordered or [entry.index for entry in ordered] != [*range(after + 1, after + 1 + len(ordered))]:
-            return Unknown(unknown="the logs have changed meanwhile")
+            return Unknown(code="changed", unknown="the logs have changed meanwhile")
         last = ordered[-1]
         if not db:
             outcome = simulate.Store(1, 0, {}, set()).apply(ordered)
@@ -413,7 +418,7 @@ def replay(
         verified = readings.read(db, simulate.keys_wanted(ordered))
         return _replayed(dbfile.read_facts(db), ordered, verified, after, last.index, last.term)
     except (EtcdFileError, WireError) as err:
-        return Unknown(unknown=str(err))
+        return causes.unknown_of(err)
 
 
 def _replayed(

@@ -23,6 +23,7 @@ from requorum.etcdfiles.wal import waldir
 from requorum.hosts.address import HERE as HERE
 from requorum.hosts.address import Address as Address
 from requorum.survey.around_values import Around as Around
+from requorum.survey.codes import ComparisonKind, LogRefusalCode, UnknownCode
 from requorum.survey.poweroff_values import PowerOff
 
 SCHEMA = "requorum/Survey/v1"
@@ -30,9 +31,10 @@ SCHEMA = "requorum/Survey/v1"
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Unknown:
-    """A fact that could not be had, and why."""
+    """A fact that could not be had. ``code`` is the cause; ``unknown`` explains it to people."""
 
     unknown: str
+    code: UnknownCode = "unspecified"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -134,7 +136,7 @@ class DbEvidence:
     saved_snapshot: bool
     checked: Checked | Unknown
     faults: tuple[Fault, ...]
-    footing: Footing | Unknown = Unknown(unknown="no log to compare it with")
+    footing: Footing | Unknown = Unknown(code="undetermined", unknown="no log to compare it with")
     configuration: tuple[tuple[int, ...], tuple[int, ...]] = ((), ())
     of_its_log: bool = False
     bumped: int = 0
@@ -175,9 +177,9 @@ class LogEvidence:
     repair has cut off: the log is then told as it was before.
 
     ``runs`` are all whole entries that were read; ``reads_from`` is the index of the .snap that etcd would start from
-    (0: from the beginning of the log), ``refusals`` why etcd would not start from there, and ``possible_writes`` the
-    whole entries above ``classified_above`` that could each add a revision. ``peers`` are the members that entries of it
-    added, with the URLs that they had then.
+    (0: from the beginning of the log), ``refusals`` why etcd would not start from there (``refusal_codes`` has the code of each,
+    in the same order), and ``possible_writes`` the whole entries above ``classified_above`` that could each add a revision.
+    ``peers`` are the members that entries of it added, with the URLs that they had then.
 
     ``blank``: it reaches back to its first entry, and none of its entries is a client's. ``founders`` are the members that
     its first entries name, ``born_term`` is the term in which it was begun (0 where that file is gone): 1 with a member that
@@ -213,6 +215,7 @@ class LogEvidence:
     shared_changes: tuple[int, ...] = ()
     cut_off: CutOff | None = None
     behind: int | None = None
+    refusal_codes: tuple[LogRefusalCode, ...] = ()
 
     @property
     def last(self) -> tuple[int, int]:
@@ -265,21 +268,34 @@ class Stand:
 class Comparison:
     """What the members' data comes to at one point of their common history: it must be the same for all.
 
-    ``what``: "the records up to revision N" or "the revision after entry N".
+    ``kind`` is what was compared: the records up to revision ``up_to``, or the revision after entry ``up_to``. ``what`` says
+    the same for people.
     """
 
     what: str
     stands: tuple[Stand, ...]
+    kind: ComparisonKind = "not-compared"
+    up_to: int = 0
+
+    @classmethod
+    def records(cls, revision: int, stands: tuple[Stand, ...]) -> Comparison:
+        """Return a comparison of the records up to ``revision``."""
+        return cls(kind="records", up_to=revision, what=f"the records up to revision {revision}", stands=stands)
+
+    @classmethod
+    def revisions(cls, index: int, stands: tuple[Stand, ...]) -> Comparison:
+        """Return a comparison of the revisions after entry ``index``."""
+        return cls(kind="revision", up_to=index, what=f"the revision after entry {index}", stands=stands)
 
     @property
     def of_records(self) -> bool:
         """Whether it compares records, not revisions."""
-        return self.what.startswith("the records")
+        return self.kind == "records"
 
     @property
     def records_up_to(self) -> int:
         """The revision up to which records are compared; 0 where none are."""
-        return int(self.what.rpartition(" ")[2]) if self.of_records else 0
+        return self.up_to if self.of_records else 0
 
     @property
     def agreed(self) -> bool:
@@ -429,7 +445,7 @@ class MemberEvidence:
     db: DbEvidence | Unknown
     log: LogEvidence | Unknown
     tail: Tail | Unknown
-    tools: Binaries | Unknown = Unknown(unknown="not looked for")
+    tools: Binaries | Unknown = Unknown(code="skipped", unknown="not looked for")
     reachable: bool = True
     certificates: tuple[Certificate, ...] = ()
     clock: float = 0.0
@@ -438,9 +454,9 @@ class MemberEvidence:
     disk: tuple[str, ...] = ()
     unresolved: tuple[str, ...] = ()
     still_at: tuple[str, ...] = ()
-    around: Around | Unknown = Unknown(unknown="not looked for")
-    power_off: PowerOff | Unknown = Unknown(unknown="")
-    power_off_here: PowerOff | Unknown = Unknown(unknown="")
+    around: Around | Unknown = Unknown(code="skipped", unknown="not looked for")
+    power_off: PowerOff | Unknown = Unknown(code="absent", unknown="")
+    power_off_here: PowerOff | Unknown = Unknown(code="absent", unknown="")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -500,7 +516,7 @@ class Survey:
     """The evidence of every member and of every snapshot. ``verified``: every file was read in full. ``logs_compared``: what
     the logs' entries hold was compared, and ``forks`` is all that was found. ``seen_revision`` is known to have been served.
     ``untied`` holds disks that no log ties to the others against what those serve, or the db that goes furthest; each
-    comparison names that disk first, and may be of :data:`NOT_COMPARED`."""
+    comparison names that disk first, and may be of the kind ``not-compared``."""
 
     schema: Literal["requorum/Survey/v1"] = "requorum/Survey/v1"
     cluster: str

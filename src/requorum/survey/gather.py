@@ -29,6 +29,7 @@ from requorum.inventory.inventory import Host, Inventory
 from requorum.survey import (
     at_hand,
     beyond,
+    causes,
     compared,
     comparing,
     disks,
@@ -42,6 +43,7 @@ from requorum.survey import (
     untied,
     without_python,
 )
+from requorum.survey.codes import HOLDS_NOTHING
 from requorum.survey.evidence import (
     Certificate,
     Comparison,
@@ -305,7 +307,7 @@ def survey_member(host: Host, connection: Connection, binaries: Binaries | None,
     try:
         deployment = kinds.find(connection, host.etcd)
         if deployment is None:
-            return _nothing_of(host, kinds.missing(host.etcd), absent=True)
+            return _nothing_of(host, Unknown(code="not-installed", unknown=kinds.missing(host.etcd)))
         config = kinds.of(deployment).read_config(connection, deployment)
         here = not deployment.supervised and connection.local
         its_tools = binaries if here and binaries else at_hand.find(connection, deployment, config)
@@ -333,7 +335,11 @@ def survey_member(host: Host, connection: Connection, binaries: Binaries | None,
         said = (
             (f"{err.message} ({err.hint})" if err.hint else err.message) if isinstance(err, RequorumError) else str(err)
         )
-        return _nothing_of(host, said if reachable else f"unreachable: {said}", reachable=reachable)
+        return _nothing_of(
+            host,
+            Unknown(code=causes.code_of(err), unknown=said if reachable else f"unreachable: {said}"),
+            reachable=reachable,
+        )
 
 
 def _known_urls(member: MemberEvidence) -> tuple[str, ...]:
@@ -353,14 +359,15 @@ def _certificates(connection: Connection, config: MemberConfig) -> tuple[Certifi
     return certificates.read(connection, paths)
 
 
-def _nothing_of(host: Host, why: str, *, reachable: bool = True, absent: bool = False) -> MemberEvidence:
-    nothing = Unknown(unknown=why)
+def _nothing_of(host: Host, why: Unknown, *, reachable: bool = True) -> MemberEvidence:
+    # A missing configuration file does not prove that the member has no data.
+    nothing = dataclasses.replace(why, code="failed") if why.code in HOLDS_NOTHING else why
     return MemberEvidence(
         name=host.member or host.name,
         host=host.name,
         data_dir="",
         wal_dir="",
-        config=nothing,
+        config=why,
         deployment=host.etcd.unseen or nothing,
         place=nothing,
         process=nothing,
@@ -369,7 +376,7 @@ def _nothing_of(host: Host, why: str, *, reachable: bool = True, absent: bool = 
         log=nothing,
         tail=nothing,
         reachable=reachable,
-        absent=absent,
+        absent=why.code == "not-installed",
     )
 
 
@@ -390,7 +397,7 @@ def read_dir(
     layout = datadir.layout_of(path, wal_dir or None, inner)
     port = _port_of(config.endpoint) if config else 0
     running = connection.call(disks.read_process, [layout.data_dir, layout.wal_dir], port)
-    answer: LiveEvidence | Unknown = Unknown(unknown="it is not running")
+    answer: LiveEvidence | Unknown = Unknown(code="not-running", unknown="it is not running")
     if (
         config is not None
         and isinstance(binaries, Binaries)
@@ -418,15 +425,15 @@ def read_dir(
         host=name if config else os.uname().nodename,
         data_dir=layout.data_dir,
         wal_dir=layout.wal_dir,
-        config=config or Unknown(unknown="plain data dirs come without one"),
-        deployment=deployment or Unknown(unknown="plain data dirs come without one"),
+        config=config or Unknown(code="skipped", unknown="plain data dirs come without one"),
+        deployment=deployment or Unknown(code="skipped", unknown="plain data dirs come without one"),
         place=connection.call(places.read_place, layout),
         process=running,
         live=answer,
         db=db,
         log=log,
         tail=tail,
-        tools=binaries or Unknown(unknown="not looked for"),
+        tools=binaries or Unknown(code="skipped", unknown="not looked for"),
         disk=() if connection.bare else connection.call(disks.disk_of, layout),
         around=looking.look(connection, layout, log, running, deployment, others),
     )
@@ -446,5 +453,5 @@ def read_snapshot(named: str, connections: Connections | None, *, in_full: bool)
         try:
             return connections[place.host].call(disks.read_snapshot, place.path, place.host, in_full=in_full)
         except Unreachable as err:
-            return SnapshotEvidence(path=place.path, host=place.host, db=Unknown(unknown=err.message))
+            return SnapshotEvidence(path=place.path, host=place.host, db=causes.unknown_of(err))
     return disks.read_snapshot(named, "", in_full=in_full)

@@ -79,9 +79,9 @@ def ask(connection: Connection, config: MemberConfig, binaries: Binaries) -> Liv
     except programs.ProgramError as err:
         if metrics.WANTS_USER in err.detail and (told := _measured(connection, config)):
             return told
-        return Unknown(unknown=f"it runs, but does not answer: {_plain(err.detail) or err}")
+        return Unknown(code="no-answer", unknown=f"it runs, but does not answer: {_plain(err.detail) or err}")
     except (KeyError, IndexError, TypeError, ValueError) as err:
-        return Unknown(unknown=f"it runs, but its answer cannot be read: {err!r}")
+        return Unknown(code="no-answer", unknown=f"it runs, but its answer cannot be read: {err!r}")
 
 
 def _measured(connection: Connection, config: MemberConfig) -> LiveEvidence | None:

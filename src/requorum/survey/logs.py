@@ -20,7 +20,8 @@ from requorum.etcdfiles.raft.snapfile import SnapFile
 from requorum.etcdfiles.replay import footing, requests, simulate
 from requorum.etcdfiles.wal import chain, v2log, waldir
 from requorum.etcdfiles.wal.waldir import Log
-from requorum.survey import voters
+from requorum.survey import causes, voters
+from requorum.survey.codes import LogRefusalCode
 from requorum.survey.evidence import MOST_COMPACTIONS, SHORT, CutOff, Fault, LogEvidence, Peer, Run, TermRun, Unknown
 
 LOOK_BACK = 64
@@ -92,17 +93,17 @@ def read(
             keep = max(log.last[1] - LOOK_BACK - min(consistent - log.last[1], footing.DEEPEST), 0)
             log = whole(wal_dir, from_index=newest if start else 0, keep_after=keep)
     except EtcdFileError as err:
-        return None, Unknown(unknown=str(err))
+        return None, causes.unknown_of(err)
     near = [log.entries[index] for index in sorted(log.entries)]
     if facts is None and v2log.is_all_there_is(near):
-        return None, Unknown(unknown=f"{layout.wal_dir}: {v2log.WHAT}")
+        return None, Unknown(code="invalid", unknown=f"{layout.wal_dir}: {v2log.WHAT}")
     term, index = log.last
     sets, peers = voters.voter_sets(log, start, facts)
     commit = max(log.hard_state.commit if log.hard_state else 0, _applied_once(layout, log, snaps))
     refusals = _refusals(log, start, consistent, db_there=facts is not None)
     if before is not None:
         cut = f"etcd has cut it: {os.path.basename(wal_dir)} holds what came behind, up to entry {index}"
-        refusals = (cut, *refusals)
+        refusals = {"wal-truncated-by-etcd": cut, **refusals}
     return log, LogEvidence(
         wal_dir=wal_dir,
         cluster_id=log.cluster_id,
@@ -113,7 +114,8 @@ def read(
         commit=commit,
         end=end,
         reads_from=start.index if start else 0,
-        refusals=refusals,
+        refusals=tuple(refusals.values()),
+        refusal_codes=tuple(refusals),
         voter_sets=sets,
         possible_writes=possible_writes(near),
         unreadable=tuple(Run(first=first, last=last) for first, last in log.unreadable.runs),
@@ -264,35 +266,35 @@ def _start_snap(log: Log, snaps: tuple[SnapFile, ...]) -> SnapFile | None:
     return next((snap for snap in snaps if (snap.index, snap.term) in named), None)
 
 
-def _refusals(log: Log, start: SnapFile | None, consistent: int, *, db_there: bool) -> tuple[str, ...]:
+def _refusals(log: Log, start: SnapFile | None, consistent: int, *, db_there: bool) -> dict[LogRefusalCode, str]:
     """Why etcd would not start from this log, or must not be let."""
-    reasons = []
+    reasons: dict[LogRefusalCode, str] = {}
     begin = start.index if start else 0
     if begin == 0 and log.segments[0].first_index > 1:
-        reasons.append("no .snap file can be used, and the log does not reach back to its start")
+        reasons["snap-missing"] = "no .snap file can be used, and the log does not reach back to its start"
     elif start is not None and log.segments[0].first_index > begin + 1:
-        reasons.append(f"the log does not reach back to the .snap file at index {begin}")
+        reasons["wal-starts-after-snap"] = f"the log does not reach back to the .snap file at index {begin}"
     # Also in files that are older than the .snap: etcd looks through all for their marks (wal.go, ValidSnapshotEntries).
     broken = [damage for damage in log.damage if damage.kind != "torn"]
     if broken:
         damage = broken[0]
         where = f" (entry {damage.index})" if damage.index else ""
         more = f", and {len(broken) - 1} more" if len(broken) > 1 else ""
-        reasons.append(
+        reasons["wal-damaged"] = (
             f"{os.path.basename(damage.path)} is damaged at byte {damage.offset}{where}: {damage.detail}{more}"
         )
     if not log.hard_state or not log.cluster_id:
-        reasons.append("the log names no cluster or no vote")
+        reasons["wal-metadata-missing"] = "the log names no cluster or no vote"
     last = log.readable_to(begin + 1)
     if not broken and last < log.last[1]:
-        reasons.append(f"entries are missing behind index {last}")
+        reasons["wal-gap"] = f"entries are missing behind index {last}"
     if db_there and begin > consistent:
-        reasons.append(f"the newest .snap file (index {begin}) is ahead of the db (index {consistent})")
+        reasons["snap-ahead-of-db"] = f"the newest .snap file (index {begin}) is ahead of the db (index {consistent})"
     if log.last[1] < consistent:
-        reasons.append(
+        reasons["db-ahead-of-wal"] = (
             f"it would swallow writes: the log ends at index {log.last[1]}, the db is at {consistent} already"
         )
-    return tuple(reasons)
+    return reasons
 
 
 def peer_of(member: MemberRecord) -> Peer:

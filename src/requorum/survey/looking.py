@@ -11,7 +11,7 @@ from requorum.deployments.values import Deployment
 from requorum.errors import RequorumError
 from requorum.etcdfiles.datadir import Layout
 from requorum.hosts.connection import Connection
-from requorum.survey import around, disks
+from requorum.survey import around, causes, disks
 from requorum.survey.around_values import DB, RECEIVED_DB, Around, FoundFile, FoundFolder
 from requorum.survey.evidence import (
     DbEvidence,
@@ -36,7 +36,7 @@ def look(
 ) -> Around | Unknown:
     """Look around one member on its host, in one call."""
     if connection.bare:
-        return Unknown(unknown="there is no Python on its host to look around with")
+        return Unknown(code="no-python", unknown="there is no Python on its host to look around with")
     try:
         return connection.call(
             around.look,
@@ -51,7 +51,7 @@ def look(
             log_of=deployment.written_to if deployment else (),
         )
     except (RequorumError, OSError) as err:
-        return Unknown(unknown=err.message if isinstance(err, RequorumError) else str(err))
+        return causes.unknown_of(err)
 
 
 def without_each_other(members: Sequence[MemberEvidence]) -> list[MemberEvidence]:
@@ -115,8 +115,7 @@ def _read(connection: Connection, path: str, host: str, *, in_full: bool) -> Sna
     try:
         read = connection.call(disks.read_snapshot, path, host, in_full=in_full)
     except (RequorumError, OSError) as err:
-        why = err.message if isinstance(err, RequorumError) else str(err)
-        return SnapshotEvidence(path=path, host=host, db=Unknown(unknown=why), found=True)
+        return SnapshotEvidence(path=path, host=host, db=causes.unknown_of(err), found=True)
     return SnapshotEvidence(path=path, host=host, db=read.db, found=True)
 
 

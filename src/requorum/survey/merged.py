@@ -166,7 +166,7 @@ def _route(follows: str, base: MemberEvidence | None, index: int, stretches: Seq
             break
         piece = Piece(member=stretch.member, first=to + 1, last=stretch.last, why=stretch.why, proven=stretch.proven)
         before = pieces[-1] if pieces else None
-        if before is not None and (before.member, before.why) == (piece.member, piece.why):
+        if before is not None and replace(before, first=piece.first, last=piece.last) == piece:
             pieces[-1] = replace(before, last=piece.last)
         else:
             pieces.append(piece)

@@ -13,6 +13,7 @@ from shlex import quote as q
 
 from requorum.etcdfiles.datadir import Layout
 from requorum.hosts import files, memberfiles, trees
+from requorum.survey import causes
 from requorum.survey.evidence import Place, Unknown
 
 
@@ -55,7 +56,7 @@ def read_place(layout: Layout) -> Place | Unknown:
             or _obstacle([layout.data_dir, member, layout.snap_dir, layout.wal_dir], own),
         )
     except OSError as err:
-        return Unknown(unknown=f"{err.filename or layout.data_dir}: {err.strerror}")
+        return Unknown(code=causes.code_of(err), unknown=f"{err.filename or layout.data_dir}: {err.strerror}")
 
 
 def place_of(

@@ -11,6 +11,7 @@ from requorum.errors import RequorumError, Unreachable
 from requorum.hosts import files
 from requorum.hosts.connection import Connection, Here
 from requorum.state import key_of, state_folder
+from requorum.survey import causes
 from requorum.survey.evidence import MemberConfig, MemberEvidence, Place, Unknown
 from requorum.survey.poweroff_values import PowerOff
 
@@ -35,11 +36,13 @@ def _read(host: Connection, path: Path) -> PowerOff | Unknown:
     try:
         return decoding.from_json(host.call(files.read_file, path), PowerOff)
     except (FileNotFoundError, NotADirectoryError):
-        return Unknown(unknown="")
+        return Unknown(code="absent", unknown="")
     except Unreachable:
         raise
-    except (RequorumError, OSError, ValueError, RecursionError, msgspec.DecodeError) as err:
-        return Unknown(unknown=f"{path} cannot be read: {err}")
+    except (RequorumError, OSError) as err:
+        return Unknown(code=causes.code_of(err), unknown=f"{path} cannot be read: {err}")
+    except (ValueError, RecursionError, msgspec.DecodeError) as err:
+        return Unknown(code="invalid", unknown=f"{path} cannot be read: {err}")
 
 
 def write(host: Connection, path: Path, certificate: PowerOff) -> None:

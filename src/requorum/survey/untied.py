@@ -108,7 +108,7 @@ def _held_against(
     that for a revision and a key, and whether it is all that lived then."""
     key, names = secrets.token_hex(32), (member.name, other.name)
     same = tuple(Stand(member=name, value="the same") for name in names)
-    unknown = [Comparison(what=NOT_COMPARED, stands=same)]
+    unknown = [Comparison(kind="not-compared", what=NOT_COMPARED, stands=same)]
     if here.bare:
         return unknown
     try:
@@ -119,12 +119,12 @@ def _held_against(
     if matched is None:
         return unknown
     upto = db.revision if whole and matched.one_history else max(matched.revision, 1)
-    told = [Comparison(what=f"the records up to revision {upto}", stands=same)]
+    told = [Comparison.records(upto, same)]
     if matched.one_history:
         return told
     held = (matched.kept, matched.kept + matched.missing + matched.alone)
     stands = tuple(Stand(member=name, value=str(value)) for name, value in zip(names, held, strict=True))
-    return [*told, Comparison(what=f"the records up to revision {db.revision}", stands=stands)]
+    return [*told, Comparison.records(db.revision, stands)]
 
 
 def _served(

@@ -6,6 +6,7 @@ is: ``etcdutl snapshot status`` reads it in full there, once nothing runs on it.
 """
 
 import dataclasses
+import errno
 import json
 import os
 import shutil
@@ -24,7 +25,7 @@ from requorum.etcdfiles.mvcc import dbfile
 from requorum.etcdfiles.wal import waldir
 from requorum.hosts import files, programs, shell, trees
 from requorum.hosts.shell import Shell
-from requorum.survey import disks, logs, places
+from requorum.survey import causes, disks, logs, places
 from requorum.survey.evidence import Checked, DbEvidence, LogEvidence, Place, SnapshotEvidence, Tail, Unknown
 from requorum.survey.places import Folder, Obstacle
 
@@ -55,25 +56,32 @@ def read_member(
         here = datadir.layout_of(str(work / "data"), str(work / "wal"))
         os.makedirs(here.snap_dir)
         os.makedirs(here.wal_dir)
-        why = _fetch_logs(host, there, here)
+        failure = _fetch_logs(host, there, here)
         db = _db(host, there.db, Path(here.db), in_full=in_full)
         _, log, _ = disks.read_member(here.data_dir, here.wal_dir, in_full=False, key=key, live=live)
-        if why:
-            log = Unknown(unknown=why)
+        if failure is not None:
+            log = failure
     finally:
         shutil.rmtree(work, ignore_errors=True)
     if isinstance(log, LogEvidence):
         read = log.wal_dir
         log = _renamed(log, {here.wal_dir: there.wal_dir, here.snap_dir: there.snap_dir})
         disks.hashes_moved(read, _name(host, log.wal_dir))
-    return db, log, Unknown(unknown="there is no Python on its host to replay the log with")
+    return db, log, Unknown(code="no-python", unknown="there is no Python on its host to replay the log with")
 
 
-def _fetch_logs(host: Shell, there: Layout, here: Layout) -> str:
-    """The WAL and the .snap files; returns why they cannot be had."""
-    return _fetch_files(host, there.wal_dir, here.wal_dir, *LOGS) or _fetch_files(
-        host, there.snap_dir, here.snap_dir, "*.snap", "*.snap"
-    )
+def _fetch_logs(host: Shell, there: Layout, here: Layout) -> Unknown | None:
+    """Fetch the WAL and the .snap files. Return the reason if that fails."""
+    try:
+        _fetch_files(host, there.wal_dir, here.wal_dir, *LOGS)
+    except EtcdFileError as err:
+        return causes.unknown_of(err)
+    try:
+        _fetch_files(host, there.snap_dir, here.snap_dir, "*.snap", "*.snap")
+    except EtcdFileError as err:
+        # The WAL does not depend on the snap directory: without one it is read as a WAL that has no .snap file.
+        return None if err.code == "absent" else causes.unknown_of(err)
+    return None
 
 
 def _name(host: Shell, wal_dir: str) -> str:
@@ -86,17 +94,21 @@ def sums(host: Shell, wal_dir: str, ranges: tuple[tuple[int, int], ...]) -> tupl
     return disks.sums(_name(host, wal_dir), ranges)
 
 
-def _fetch_files(host: Shell, source: str, target: str, pattern: str, other: str) -> str:
-    """The files of a folder whose names fit one of two patterns; returns why they cannot be had."""
-    script = (
-        'cd "$1" || exit 44; exec find . -maxdepth 1 \\( -name "$2" -o -name "$3" \\) -type f -print0 | '
+def _fetch_files(host: Shell, source: str, target: str, pattern: str, other: str) -> None:
+    """Fetch the files in ``source`` whose names match one of two patterns. Raises EtcdFileError."""
+    script = shell.MUST_BE_READABLE + (
+        'cd "$1" || exit 1; exec find . -maxdepth 1 \\( -name "$2" -o -name "$3" \\) -type f -print0 | '
         "tar --null -T - -S -cf -"
     )
     status, raw, err = host.sh(script, source, pattern, other, seconds=600)
+    if status == shell.MISSING:
+        raise EtcdFileError(source, os.strerror(errno.ENOENT), "absent")
+    if status == shell.DENIED:
+        raise EtcdFileError(source, os.strerror(errno.EACCES), "denied")
     if status:
-        return f"{source}: {err.splitlines()[-1] if err else 'it cannot be read'}"
+        why = err.splitlines()[-1] if err else "it cannot be read"
+        raise EtcdFileError(source, why, "denied" if programs.reports_denied(err) else "io-error")
     _unpack(raw, target)
-    return ""
 
 
 def _unpack(raw: bytes, target: str) -> None:
@@ -109,20 +121,21 @@ def _unpack(raw: bytes, target: str) -> None:
 def _db(host: Shell, path: str, here: Path, *, in_full: bool) -> DbEvidence | Unknown:
     """What a db is: its pages are fetched as they are asked for, into a file that is otherwise empty."""
     try:
-        size = host.call(files.size_of, path)
+        size = int(host.do(shell.MUST_BE_READABLE + 'stat -L -c %s -- "$1"', path))
     except OSError as err:
-        return Unknown(unknown=f"{path}: {err.strerror}")
+        return Unknown(code=causes.code_of(err), unknown=f"{path}: {err.strerror}")
     with here.open("wb") as file:
         file.truncate(size)
     fetched: set[int] = set()
-    _fetch(host, path, here, 0, 2 * FIRST_PAGE)
+    if not _fetch(host, path, here, 0, 2 * FIRST_PAGE) and size:
+        return Unknown(code="io-error", unknown=f"{path}: cannot be read at byte 0")
     for _ in range(PAGES):
         try:
             with bbolt.Bolt(str(here)) as bolt:
                 page = bolt.meta.page_size
             facts = dbfile.read_facts(str(here))
         except EtcdFileError as err:
-            return Unknown(unknown=str(err).replace(str(here), path))
+            return Unknown(code=err.code, unknown=str(err).replace(str(here), path))
         wanted = {damage.offset // page for damage in facts.damage} - fetched
         if not wanted:
             break
@@ -135,12 +148,14 @@ def _db(host: Shell, path: str, here: Path, *, in_full: bool) -> DbEvidence | Un
     return _checked(host, db) if in_full else db
 
 
-def _fetch(host: Shell, path: str, here: Path, offset: int, size: int) -> None:
+def _fetch(host: Shell, path: str, here: Path, offset: int, size: int) -> bool:
+    """Copy ``size`` bytes at ``offset`` into the local file. Return whether any arrived."""
     status, raw, _ = host.sh('tail -c "+$2" -- "$1" | head -c "$3"', path, offset + 1, size)
     if status == 0 and raw:
         with here.open("r+b") as file:
             file.seek(offset)
             file.write(raw)
+    return status == 0 and bool(raw)
 
 
 def _checked(host: Shell, db: DbEvidence) -> DbEvidence:
@@ -148,7 +163,7 @@ def _checked(host: Shell, db: DbEvidence) -> DbEvidence:
     try:
         status = _status(host, db.path)
     except (RequorumError, programs.ProgramError, ValueError, KeyError) as err:
-        return dataclasses.replace(db, checked=Unknown(unknown=f"etcdutl could not read it: {err}"))
+        return dataclasses.replace(db, checked=Unknown(code="failed", unknown=f"etcdutl could not read it: {err}"))
     checked = Checked(
         hash=f"{int(status['hash']):x}",
         revision=int(status["revision"]),
@@ -209,7 +224,7 @@ def read_place(host: Shell, layout: Layout) -> Place | Unknown:
         free, wal_free = (host.call(files.free_bytes, Path(folder.path)) for folder in (snap, wal))
         used, links = int(lines[20]) * 512, lines[21:]
     except (OSError, ValueError, IndexError) as err:
-        return Unknown(unknown=f"{layout.data_dir}: {err}")
+        return Unknown(code=causes.code_of(err), unknown=f"{layout.data_dir}: {err}")
     obstacle = next(filter(None, (_not_mounted(host, folder) for folder in (snap, wal))), Obstacle())
     for path, (real, _, _, _, odd) in zip(named, rows, strict=True):
         if odd and not obstacle.why:
@@ -238,9 +253,7 @@ def entries(host: Shell, wal_dir: str, first: int, last: int, at_most: int) -> t
     work = Path(tempfile.mkdtemp(prefix="requorum-read-"))
     folder, name = os.path.split(wal_dir) if waldir.is_broken_copy(wal_dir) else (wal_dir, "")
     try:
-        why = _fetch_files(host, folder, str(work), *LOGS)
-        if why:
-            raise EtcdFileError(wal_dir, why)
+        _fetch_files(host, folder, str(work), *LOGS)
         return logs.entries(str(work / name), first, last, 1 << 62)
     finally:
         shutil.rmtree(work, ignore_errors=True)
@@ -260,4 +273,4 @@ def register() -> None:
 
 
 def _facts(host: Shell, path: str) -> dbfile.DbFacts:
-    raise EtcdFileError(path, "there is no Python on its host to read it with")
+    raise EtcdFileError(path, "there is no Python on its host to read it with", "no-python")

@@ -2,6 +2,7 @@
 
 from collections.abc import Iterator, Sequence
 
+from requorum import legacy
 from requorum.survey.evidence import (
     Checked,
     Comparison,
@@ -30,7 +31,7 @@ from requorum.survey.merged import Route, routes
 
 from .past import Disk, Entry, Life
 
-GONE = Unknown(unknown="there is no such folder")
+GONE = Unknown(code="absent", unknown="there is no such folder")
 
 
 def survey_of(life: Life) -> Survey:
@@ -113,7 +114,7 @@ def _member(life: Life, n: int) -> MemberEvidence:
         host=f"host{n}",
         data_dir=f"/var/lib/m{n}",
         wal_dir=f"/var/lib/m{n}/member/wal",
-        config=Unknown(unknown="plain data dirs come without one") if life.bare else _config(life, n),
+        config=Unknown(code="skipped", unknown="plain data dirs come without one") if life.bare else _config(life, n),
         deployment=ProcessDeployment(config=f"/etc/m{n}.yaml", log=f"/var/log/m{n}.log"),
         place=Place(
             data_dir=f"/var/lib/m{n}",
@@ -126,7 +127,7 @@ def _member(life: Life, n: int) -> MemberEvidence:
             wal_free=1 << 30,
         ),
         process=ProcessEvidence(pids=(), commands=(), ports=(), locked=False),
-        live=Unknown(unknown="it is not running"),
+        live=Unknown(code="not-running", unknown="it is not running"),
         db=db,
         log=log,
         tail=_tail(disk, db, log),
@@ -238,6 +239,7 @@ def _log(life: Life, n: int) -> LogEvidence:
         end=disk.end,
         reads_from=0,
         refusals=tuple(reasons),
+        refusal_codes=tuple(legacy.upgrade("LogEvidence", {"refusals": reasons})["refusal_codes"]),
         voter_sets=sets,
         possible_writes=tuple(Run(first=index, last=index) for index in whole if disk.log[index - 1].writes),
         unreadable=holes,
@@ -316,7 +318,7 @@ def _compared(life: Life) -> Iterator[Comparison]:
             if len(one) >= count
         )
         if len(stands) > 1:
-            yield Comparison(what=f"the records up to revision {count + 1}", stands=stands)
+            yield Comparison.records(count + 1, stands)
     for cluster in sorted({disk.cluster for disk in life.disks.values()}):
         those = {n: life.disks[n] for n in dbs if life.disks[n].cluster == cluster}
         index = max((disk.at for disk in those.values()), default=0)
@@ -331,4 +333,4 @@ def _compared(life: Life) -> Iterator[Comparison]:
             for n in there
         )
         if len(stands) > 1:
-            yield Comparison(what=f"the revision after entry {index}", stands=stands)
+            yield Comparison.revisions(index, stands)

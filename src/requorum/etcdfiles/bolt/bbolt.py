@@ -119,7 +119,8 @@ class Bolt:
         if self.file_size > MOST_BYTES:
             raise EtcdFileError(self.path, "larger than any db that etcd could serve")
         if not self.metas:
-            raise EtcdFileError(self.path, _why_no_meta(os.pread(self.fd, 6, 0), self.meta_faults))
+            first = self.read(0, 6)
+            raise EtcdFileError(self.path, _why_no_meta(first, self.meta_faults), "invalid" if first else "empty")
         self.meta = max(self.metas, key=lambda meta: meta.txid)
 
     def read(self, offset: int, size: int) -> bytes:

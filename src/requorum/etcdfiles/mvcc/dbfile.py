@@ -126,7 +126,7 @@ def read_facts(path: str) -> DbFacts:
                 return facts
         if facts is None:
             return _facts(bolt)
-        raise EtcdFileError(path, "a running etcd changes it faster than it can be read")
+        raise EtcdFileError(path, "a running etcd changes it faster than it can be read", "changed")
 
 
 def _facts(bolt: Bolt) -> DbFacts:

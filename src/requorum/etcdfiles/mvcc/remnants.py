@@ -122,7 +122,7 @@ def _records(path: str) -> Iterator[Tuple[int, bytes, bytes, KeyValue, bool]]:
                     yield main, name, value, decode_key_value(value), tombstone
             bolt.reload()
             if bolt.meta.txid > before + 1:
-                raise EtcdFileError(path, "it was written to while it was read")
+                raise EtcdFileError(path, "it was written to while it was read", "changed")
     except (BadPage, WireError) as err:
         raise EtcdFileError(path, str(err)) from err
 

@@ -43,7 +43,7 @@ class _Changed:
         for offset in range(0, self.common * size, _BLOCK):
             want = min(_BLOCK, self.common * size - offset)
             if _into(new, offset, ours, want) < want or _into(old, offset, theirs, want) < want:
-                raise EtcdFileError(new.path, "it, or its snapshot, became shorter while it was read")
+                raise EtcdFileError(new.path, "it, or its snapshot, became shorter while it was read", "changed")
             if ours == theirs:  # what is left of an earlier block is the same in both
                 continue
             for page in range(0, want, size):

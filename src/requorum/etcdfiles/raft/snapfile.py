@@ -41,7 +41,7 @@ def read_snap(path: str) -> SnapFile:
     except OSError as err:
         raise EtcdFileError(path, err.strerror or str(err)) from err
     if not raw:
-        raise EtcdFileError(path, "the file is empty")
+        raise EtcdFileError(path, "the file is empty", "empty")
     if len(raw) > MAX_SIZE:
         raise EtcdFileError(path, "too large to be a .snap file")
     try:

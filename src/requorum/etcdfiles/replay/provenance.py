@@ -270,7 +270,7 @@ def _newest_first(facts: DbFacts) -> Iterator[Tuple[int, int, bool, KeyValue]]:
     with bbolt.Bolt(facts.path) as bolt:
         bucket = bolt.bucket(b"key")
         if bucket is None or bolt.meta.txid != facts.txid:
-            raise EtcdFileError(facts.path, "it has changed meanwhile")
+            raise EtcdFileError(facts.path, "it has changed meanwhile", "changed")
         for item in bolt.backwards(bucket):
             main, sub, tombstone = dbfile.parse_revision(item.key)
             if item.value:  # else the mark that --bump-revision leaves

@@ -98,7 +98,7 @@ def read_log(
     for tried in range(_TRIES if live else 1):
         segments = _before_the_cut(segments_of(wal_dir), with_broken)
         if not segments:
-            raise EtcdFileError(wal_dir, "no WAL file in it")
+            raise EtcdFileError(wal_dir, "no WAL file in it", "absent")
         try:
             reading = Reading(wal_dir, max(keep_after, start), EntryHashes(key) if key else None, start)
             return _read(wal_dir, segments, reading, from_index, live)
