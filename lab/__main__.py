@@ -16,6 +16,7 @@ from lab import containerd, crictl, etcds, kubernetes, load, network, promtool, 
 from lab.lab import Lab
 from lab.options import Options
 from lab.programs import LabError
+from requorum.errors import RequorumError
 
 SHOWN = 20
 """So many lines of what an audit finds wrong are printed."""
@@ -88,23 +89,23 @@ def up(
 
 
 @main.command()
-@click.option("--all", "everything", is_flag=True, help="The newest Kubernetes, containerd 2 and Kubespray as well.")
+@click.option("--all", "everything", is_flag=True, help="Everything that the soak needs as well.")
 def prepare(everything: bool) -> None:
-    """Fetch or build what the tests and labs are made of, once: every etcd version, and its own reader of a WAL; with root
-    also root file systems, Kubernetes, crictl."""
-    for version in etcds.VERSIONS:
+    """Download or build, once, what the integration tests need: etcd versions, root file systems and Kubernetes."""
+    for version in etcds.VERSIONS if everything else etcds.IN_CI:
         etcds.folder_of(version)
-    for minor in walreaders.MODULES:
-        walreaders.program_of(minor)
-    if os.geteuid() == 0:
-        engines = (Options(engine=engine) for engine in rootfs.ENGINES)
-        for wanted in (Options(), Options(kubeadm=True), Options(clocks=True), *engines):
-            Lab.prepare(wanted.checked())
-        crictl.built()
-        promtool.fetched()
-        rootfs.install_programs({"groff": "groff-base", "umoci": "umoci", "fish": "fish", "zsh": "zsh"})
+    labs = [Options(), Options(engine="podman"), Options(kubeadm=True)]
     if everything:
-        kubernetes.built(kubernetes.NEWEST)
+        labs += [Options(engine="docker"), Options(clocks=True), Options(kubeadm=True, kubernetes=kubernetes.NEWEST)]
+    if os.geteuid() == 0:
+        for wanted in labs:
+            Lab.prepare(wanted.checked())
+        rootfs.install_programs({"groff": "groff-base", "umoci": "umoci", "fish": "fish", "zsh": "zsh"})
+    promtool.fetched()
+    if everything:
+        for minor in walreaders.MODULES:
+            walreaders.program_of(minor)
+        crictl.built()
         containerd.built()
         for tag in roles.TAGS:
             roles.checkout(tag)
@@ -262,6 +263,6 @@ def _tell(lab: Lab) -> None:
 if __name__ == "__main__":
     try:
         main(prog_name="python -m lab")
-    except LabError as err:
+    except (LabError, RequorumError) as err:
         print(f"error: {err}", *([f"hint: {err.hint}"] if err.hint else []), sep="\n", file=sys.stderr)
         sys.exit(1)

@@ -22,6 +22,7 @@ from lab import benchfiles, benchmemory, benchpower, byhand, filler
 from lab import load as loads
 from lab.kubespray import MAIN
 from lab.lab import Lab
+from lab.options import Options
 from lab.programs import LabError, path_of_operator
 from requorum.etcdfiles.mvcc import dbfile
 from requorum.etcdfiles.wal import scan, waldir
@@ -63,7 +64,7 @@ def bench(context: click.Context, output: str, against: Path | None) -> None:
     takes on real hosts."""
     if context.invoked_subcommand is not None:
         return
-    measured = benchfiles.measure(Path(os.environ["REQUORUM_TEST_ETCD_DIR"]), against)
+    measured = benchfiles.measure(Path(Options().checked().etcd_dir), against)
     if output == "json":
         click.echo(json.dumps({"schema": "requorum/Bench/v1", **measured}, indent=1))
         return

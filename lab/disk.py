@@ -43,7 +43,7 @@ def write_shared(layer: Path, options: Options) -> None:
         _copy(program, folder)
     if options.has_kubelet:
         for name in ("kubeadm", "kubelet", "kubectl"):
-            _copy(kubernetes.built(options.kubernetes) / name, folder if options.kubespray else layer / "usr/bin")
+            _copy(kubernetes.binaries(options.kubernetes) / name, folder if options.kubespray else layer / "usr/bin")
         for name in containerd.PROGRAMS if options.containerd_2 else ():
             _copy(containerd.built() / name, layer / "usr/bin")
     if options.crictl:

@@ -6,9 +6,9 @@ import shutil
 from collections.abc import Sequence
 from pathlib import Path
 
-from lab import debian
 from lab.programs import LabError, run
 from lab.rootfs import BUILD_SECONDS
+from requorum.rehearsal import debian
 
 NEEDS = (1, 24)
 COMPILER, COMPILER_RELEASE = ("golang-1.24-go", "golang-1.24-src"), "trixie"

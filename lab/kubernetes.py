@@ -1,4 +1,4 @@
-"""Kubernetes' own programs, kubeadm among them: built once from their Go modules, and kept in the user's cache."""
+"""Kubernetes binaries in the user's cache: downloaded from conda-forge, or built where it lacks the version."""
 
 import json
 import re
@@ -6,18 +6,20 @@ import shutil
 import sys
 from pathlib import Path
 
-from lab import golang
+from lab import conda, golang
 from lab.programs import run
 from lab.rootfs import BUILD_SECONDS, kept, workplace
 
-VERSION = "1.34.4"
-"""The newest minor version whose kubelet takes version 1 of control groups without being asked to."""
+VERSION = "1.31.4"
+"""The default, and the one in CI: with etcd 3.5.19, it is what the manual procedure was written for."""
+RECENT = "1.34.3"
+"""The last minor version whose kubelet accepts cgroup v1 by default."""
 NEWEST = "1.37.2"
 """Its hosts have containerd 2."""
-VERSIONS = (VERSION, NEWEST)
-"""Those that were tried."""
-ETCD = {VERSION: "3.6.16", NEWEST: "3.7.3"}
-"""Of the minor version that each kubeadm comes with. 3.5 does not start below the newest."""
+DOWNLOADED = (VERSION, RECENT)
+ETCD = {VERSION: "3.5.19", RECENT: "3.6.16", "1.34.4": "3.6.16", NEWEST: "3.7.3"}
+"""For each version that the lab knows, an etcd of the minor version that its kubeadm installs."""
+VERSIONS = tuple(ETCD)
 PROGRAMS = ("kubelet", "kubeadm", "kube-apiserver", "kube-controller-manager", "kube-scheduler", "kubectl")
 MODULE = "k8s.io/kubernetes"
 STAGED = re.compile(r"^\s*(k8s\.io/\S+) v0\.0\.0$", re.MULTILINE)
@@ -25,9 +27,20 @@ STAGED = re.compile(r"^\s*(k8s\.io/\S+) v0\.0\.0$", re.MULTILINE)
 SECONDS = 2 * BUILD_SECONDS
 
 
-def built(version: str = VERSION) -> Path:
-    """The folder with the programs of a version; builds them if they are not there yet. Safe when two processes ask at once."""
-    return kept(f"kubernetes-{version}", (version, *PROGRAMS), lambda folder: _build(version, folder))
+def binaries(version: str = VERSION) -> Path:
+    """Return the directory with a version's binaries, and fetch them first if needed. Safe to call concurrently."""
+    fetch = _download if version in DOWNLOADED else _build
+    return kept(f"kubernetes-{version}", (version, *PROGRAMS), lambda folder: fetch(version, folder))
+
+
+def _download(version: str, folder: Path) -> None:
+    print(f"downloading Kubernetes {version} into {folder}", file=sys.stderr)
+    with workplace(folder) as work:
+        conda.install(work / "prefix", [f"kubernetes-{part}={version}" for part in ("server", "node", "client")])
+        (work / "programs").mkdir()
+        for program in PROGRAMS:
+            (work / "prefix/bin" / program).rename(work / "programs" / program)
+        (work / "programs").rename(folder)
 
 
 def _build(version: str, folder: Path) -> None:

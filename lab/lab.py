@@ -28,6 +28,7 @@ POD_SECONDS = 150.0
 LOGIN_SECONDS = 30.0
 KUBEADM_SECONDS = 400.0
 API_SECONDS = 150.0
+SSH_FAILED = 255
 WHY_NO_ETCD = "journalctl -u etcd -u kubelet -n 100 -o cat | grep -E 'panic|fatal|error' | tail -n 3"
 
 
@@ -150,7 +151,7 @@ class Lab:
     def kubectl_words(self, *words: str, host: str = "") -> list[str | Path]:
         """The command that asks the API server on ``host``, or that of the first host of the control plane."""
         server = [f"--server=https://{self.host(host).address}:{kubeadm.API_PORT}"] if host else []
-        program = kubernetes.built(self.options.kubernetes) / "kubectl"
+        program = kubernetes.binaries(self.options.kubernetes) / "kubectl"
         return [program, f"--kubeconfig={self.kubeconfig}", "--cache-dir=/dev/null", *server, *words]
 
     def kubectl(self, *words: str, host: str = "", given: object = None) -> str:
@@ -216,13 +217,16 @@ class Lab:
         return subprocess.run(network.enter(self.name, argv), **{"check": False, **kwargs})
 
     def ssh(self, host: str, command: str | Sequence[str], check: bool = True, timeout: float = 60.0) -> str:
-        """Run a script or a command on a host as the operator; returns what it printed on stdout."""
+        """Run a script or a command on a host as the operator, and return its stdout; raises LabError.
+
+        Without ``check`` the command may fail, but ssh itself may not: its empty output would look like an answer.
+        """
         script = command if isinstance(command, str) else shlex.join(command)
-        return run(
-            network.enter(self.name, ["ssh", "-F", self.ssh_config, "-o", "BatchMode=yes", host, script]),
-            check=check,
-            seconds=timeout,
-        ).stdout
+        argv = network.enter(self.name, ["ssh", "-F", self.ssh_config, "-o", "BatchMode=yes", host, script])
+        done = run(argv, check=check, seconds=timeout)
+        if done.returncode == SSH_FAILED:
+            raise LabError(f"ssh to {host} failed: {done.stderr.strip()}")
+        return done.stdout
 
     def etcdctl(self, *words: str, check: bool = True, cluster: Cluster = MAIN, hosts: Sequence[str] = ()) -> Any:
         """Ask all endpoints (or those of ``hosts``) with etcdctl; returns the parsed JSON, None for none."""

@@ -81,9 +81,9 @@ class Options:
         if self.wal_dir and not self.wal_dir.startswith("/"):
             raise LabError(f"--wal-dir must be absolute, not {self.wal_dir}")
         named = self.etcd_dir
-        if not named and self.kubernetes == kubernetes.NEWEST:
-            named = str(etcds.folder_of(kubernetes.ETCD[self.kubernetes]))
-        folder = Path(named or os.environ.get("REQUORUM_TEST_ETCD_DIR") or etcds.folder_of(etcds.NEWEST))
+        if not named and self.kubernetes != kubernetes.NEWEST:  # etcd 3.5 does not start under the newest
+            named = os.environ.get("REQUORUM_TEST_ETCD_DIR", "")
+        folder = Path(named or etcds.folder_of(kubernetes.ETCD[self.kubernetes] if self.has_kubelet else etcds.NEWEST))
         for program in ("etcd", "etcdctl", "etcdutl"):
             if not os.access(folder / program, os.X_OK):
                 raise LabError(

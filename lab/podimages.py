@@ -27,7 +27,7 @@ def etcd_version(options: Options) -> str:
 
 def names(options: Options) -> dict[str, str]:
     """The full name of each image that kubeadm wants, by its short one; etcd's in the version of the lab."""
-    program = kubernetes.built(options.kubernetes) / "kubeadm"
+    program = kubernetes.binaries(options.kubernetes) / "kubeadm"
     wanted = run([program, "config", "images", "list", "--kubernetes-version", f"v{options.kubernetes}"]).stdout.split()
     short = {name.rpartition(":")[0].rpartition("/")[2]: name for name in wanted}
     return {**short, "etcd": f"{short['etcd'].rpartition(':')[0]}:{etcd_version(options)}-0"}
@@ -35,7 +35,7 @@ def names(options: Options) -> dict[str, str]:
 
 def layer(options: Options) -> Path:
     """The layer for a lab; makes it if it is not there yet. Safe when two processes ask at once."""
-    programs = kubernetes.built(options.kubernetes)
+    programs = kubernetes.binaries(options.kubernetes)
     lower = rootfs.built(rootfs.KUBELET)
     recipe = (programs.name, lower.name, options.etcd_dir, str(options.no_etcdutl), *names(options).values(), IMPORT)
     return rootfs.kept("images", recipe, lambda folder: _unpack(folder, lower, options))
@@ -68,7 +68,7 @@ def _unpack(folder: Path, lower: Path, options: Options) -> None:
 def _write(folder: Path, options: Options) -> None:
     """Write every image that kubeadm asks for: it waits long for each that it cannot pull. What is no program of the control
     plane only sleeps."""
-    built, etcd = kubernetes.built(options.kubernetes), Path(options.etcd_dir)
+    built, etcd = kubernetes.binaries(options.kubernetes), Path(options.etcd_dir)
     for short, name in names(options).items():
         if short == "etcd":
             tools = ("etcd", "etcdctl", *([] if options.no_etcdutl else ["etcdutl"]))

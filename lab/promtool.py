@@ -2,7 +2,8 @@
 
 from pathlib import Path
 
-from lab import debian, rootfs
+from lab import rootfs
+from requorum.rehearsal import debian
 
 
 def fetched() -> Path:

@@ -10,7 +10,8 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from pathlib import Path
 
-from lab.programs import LabError, run
+from lab.programs import run
+from requorum.rehearsal import debian
 
 NEEDED = {
     "systemd-nspawn": "systemd-container",
@@ -116,7 +117,7 @@ def _build(folder: Path, packages: Sequence[str]) -> None:
                 '--aptopt=Acquire::Languages "none"',
                 *(f"--dpkgopt=path-exclude={path}" for path in LEFT_OUT),
                 *(f"--customize-hook={hook}" for hook in HOOKS),
-                *(RELEASE, work, debian_address()),
+                *(RELEASE, work, debian.archive_address()),
             ],
             seconds=BUILD_SECONDS,
         )
@@ -124,17 +125,3 @@ def _build(folder: Path, packages: Sequence[str]) -> None:
         work.rename(folder)
     finally:
         subprocess.run(["rm", "-rf", work], check=False, stdin=subprocess.DEVNULL)
-
-
-def debian_address() -> str:
-    """Where this machine gets its Debian packages from."""
-    for path in (Path("/etc/apt/sources.list.d/debian.sources"), Path("/etc/apt/sources.list")):
-        if not path.is_file():
-            continue
-        for line in path.read_text().splitlines():
-            words = line.split()
-            if words and words[0] == "URIs:":
-                return words[1]
-            if words and words[0] == "deb":
-                return next(word for word in words[1:] if "://" in word)
-    raise LabError("this machine names no Debian archive to build hosts from", "the lab needs a Debian machine")

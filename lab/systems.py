@@ -7,6 +7,7 @@ from pathlib import Path
 
 from lab import rootfs
 from lab.programs import run
+from requorum.rehearsal import debian
 
 _ENTER = """root=$1 shared=$2; shift 2
 mount -t proc proc "$root/proc"; mount --rbind /dev "$root/dev"
@@ -40,7 +41,7 @@ def clean(release: str, packages: Sequence[str], folder: Path, shared: Sequence[
     def build(kept: Path) -> None:
         with rootfs.workplace(kept) as work:
             words = ["--quiet", "--variant=essential", f"--include={','.join(['openssh-client', *packages])}", release]
-            run(["mmdebstrap", *words, work, rootfs.debian_address()], seconds=rootfs.BUILD_SECONDS)
+            run(["mmdebstrap", *words, work, debian.archive_address()], seconds=rootfs.BUILD_SECONDS)
             work.rename(kept)
 
     rootfs.install_programs()

@@ -5,6 +5,7 @@ from pathlib import Path
 
 from lab import rootfs
 from release import common
+from requorum.rehearsal import debian
 
 _BASE = (
     *("--variant=essential", "--include=openssh-client"),
@@ -20,7 +21,7 @@ def base() -> Path:
 
     def make(folder: Path) -> None:
         with rootfs.workplace(folder) as work:
-            words = (*_BASE, rootfs.RELEASE, str(work / "base.tar"), rootfs.debian_address())
+            words = (*_BASE, rootfs.RELEASE, str(work / "base.tar"), debian.archive_address())
             common.tool("mmdebstrap", "--quiet", *words, SOURCE_DATE_EPOCH=_BASE_TIME)
             work.rename(folder)
 

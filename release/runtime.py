@@ -5,7 +5,7 @@ import shutil
 from pathlib import Path
 from typing import Any
 
-from lab import rootfs
+from lab import conda, rootfs
 from lab.programs import LabError
 from release import common
 
@@ -34,14 +34,9 @@ def parts() -> list[dict[str, Any]]:
 
 
 def _fetch(folder: Path) -> None:
-    if not shutil.which("micromamba"):
-        raise LabError("the packages' Python is fetched with micromamba, which is not on the PATH", "docs/releasing.md")
     with rootfs.workplace(folder) as work:
         whole, kept, found = work / "whole", work / "kept", []
-        common.tool(
-            *("micromamba", "create", "--yes", "--quiet", "--no-deps", "--always-copy", "--channel", "conda-forge"),
-            *("--platform", "linux-64", "--prefix", str(whole), "--relocate-prefix", PREFIX, *PINS),
-        )
+        conda.install(whole, PINS, "--platform", "linux-64", "--relocate-prefix", PREFIX)
         common.remove(whole, "conda-meta/pip-*", "lib/*/site-packages/*")  # pip comes along unasked
         for path in sorted(whole.glob("conda-meta/*.json")):
             package = json.loads(path.read_text())

@@ -1,0 +1,19 @@
+"""Download packages from conda-forge with micromamba."""
+
+import shutil
+from collections.abc import Iterable
+from pathlib import Path
+
+from lab.programs import LabError, run
+from lab.rootfs import BUILD_SECONDS
+
+
+def install(prefix: Path, packages: Iterable[str], *options: str) -> None:
+    """Copy exactly these packages, without their dependencies, into a new directory; raises LabError."""
+    if not shutil.which("micromamba"):
+        raise LabError(
+            f"micromamba is not on the PATH; it is needed to download {', '.join(packages)} from conda-forge",
+            "install micromamba, then rerun the command",
+        )
+    flags = ("--yes", "--quiet", "--no-deps", "--always-copy", "--override-channels", "--channel", "conda-forge")
+    run(["micromamba", "create", *flags, "--prefix", prefix, *options, *packages], seconds=BUILD_SECONDS)

@@ -1,0 +1,46 @@
+"""Download and unpack packages of a Debian release without root. Nothing is installed; apt verifies the signatures."""
+
+import os
+from collections.abc import Sequence
+from pathlib import Path
+
+from requorum.errors import RequorumError
+from requorum.hosts import programs
+
+SECONDS = 900.0
+SOURCES = ("sources.list.d/debian.sources", "sources.list", "sources.list.d/debian.list")
+"""The files below /etc/apt that may name the Debian archive."""
+
+
+def archive_address(etc: Path = Path("/etc/apt")) -> str:
+    """Return the address of the archive that this machine's apt uses; raises RequorumError if there is none."""
+    for path in (etc / name for name in SOURCES):
+        for line in path.read_text(errors="replace").splitlines() if path.is_file() else ():
+            first, *rest = line.split() or [""]
+            addresses = [word for word in rest if "://" in word]
+            if first.lower() in ("uris:", "deb") and addresses:
+                return addresses[0]
+    raise RequorumError(f"{etc} names no Debian archive")
+
+
+def unpack(work: Path, release: str, packages: Sequence[str], into: Path) -> None:
+    """Download ``packages`` into the scratch directory ``work`` and unpack them in ``into``; raises RequorumError."""
+    state = work / f"apt-{release}"
+    (state / "lists/partial").mkdir(parents=True)
+    (state / "sources.list").write_text(f"deb {archive_address()} {release} main\n")
+    options = (
+        f"Dir::Etc::SourceList={state / 'sources.list'}",
+        "Dir::Etc::SourceParts=/dev/null",
+        f"Dir::State::lists={state / 'lists'}",
+        f"Dir::Cache={state}",
+        "Acquire::Languages=none",
+        "APT::Sandbox::User=root",  # apt's own user cannot write to a private directory
+    )
+    apt = ["apt-get", "-qq", *(word for option in options for word in ("-o", option))]
+    try:
+        for words in (["update", "--error-on=any"], ["download", *packages]):
+            programs.run([*apt, *words], seconds=SECONDS, env=os.environ, cwd=str(state))
+        for package in state.glob("*.deb"):
+            programs.run(["dpkg", "-x", package, into], seconds=SECONDS)
+    except programs.ProgramError as err:
+        raise RequorumError(f"cannot download {', '.join(packages)} of Debian {release}: {err}") from err
