@@ -7,17 +7,22 @@ from typing import Any
 
 import pytest
 
-from lab import kubernetes
+from lab import etcds, kubernetes
 from lab.lab import Lab
+from lab.options import Options
 
 from .world import World
 
-KUBERNETES = [kubernetes.VERSION, pytest.param(kubernetes.NEWEST, marks=pytest.mark.slow)]
+KUBERNETES = [
+    kubernetes.VERSION,
+    kubernetes.RECENT,
+    pytest.param(kubernetes.NEWEST, marks=pytest.mark.timeout(5400)),  # the first run builds it
+]
 """The rows of a test that is run on each version."""
 
 
 @pytest.fixture
-def up(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Callable[..., World]]:
+def up(request: pytest.FixtureRequest, tmp_path: Path, etcd_dir: Path) -> Iterator[Callable[..., World]]:
     """``up(**options)``: a lab of its own with those options; removed when the test ends, however it ends."""
     module = request.module.__name__.rpartition(".")[2].removeprefix("test_").replace("_", "-")
     name = f"{module}-{os.environ.get('PYTEST_XDIST_WORKER', 'alone')}"
@@ -26,6 +31,9 @@ def up(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Callable[...,
     def make(**options: Any) -> World:
         assert not made, "one lab for each test"
         Lab.remove(name)
+        wanted = Options(**options)
+        own = kubernetes.ETCD[wanted.kubernetes] if wanted.has_kubelet else ""
+        options.setdefault("etcd_dir", str(etcds.folder_of(own) if own else etcd_dir))
         made.append(World(lab=Lab.up(name, **options), folder=tmp_path))
         return made[0]
 

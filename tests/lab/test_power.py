@@ -1,6 +1,5 @@
 """Hosts that lose their power, again, while they are recovered: nothing starts on half of it, and nothing is lost."""
 
-import time
 from collections.abc import Callable, Sequence
 
 import pytest
@@ -9,6 +8,7 @@ from requorum.procedures.make import REBUILD
 from requorum.procedures.values import StepKind
 from requorum.run import kinds
 from requorum.run.steptype import nothing_to_undo
+from tests.limits import patient
 
 from .world import Child, World, fails_to_start, frozen, thawed
 
@@ -36,11 +36,17 @@ def rows() -> list[object]:
 
 
 def fenced(world: World) -> None:
-    """etcd and what stands on it do not run on any host, although the hosts were booted."""
-    time.sleep(3)
+    """Check that no host runs etcd or Kubernetes once it has finished booting."""
     for host in world.hosts:
-        states = world.lab.ssh(host.name, "systemctl is-active etcd kubelet kube-apiserver", check=False).split()
-        assert not {"active", "activating"} & set(states), f"{host.name} is not fenced: {states}"
+        booted = world.lab.ssh(
+            host.name, "systemctl is-system-running --wait", check=False, timeout=patient(60)
+        ).strip()
+        assert booted in ("running", "degraded"), f"{host.name} has not finished booting: {booted!r}"
+        units = ("etcd", "kubelet", "kube-apiserver")
+        states = world.lab.ssh(host.name, f"systemctl is-active {' '.join(units)}", check=False).split()
+        assert len(states) == len(units), f"{host.name} did not report each unit: {states}"
+        assert set(states) <= {"inactive", "failed"}, f"{host.name} is not fenced: {states}"
+        assert world.programs(host.name) == set()
 
 
 def test_a_host_that_dies_midway_stops_the_run_at_its_barrier(world: World) -> None:

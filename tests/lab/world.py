@@ -427,7 +427,7 @@ class World:
 
     def programs(self, host: str) -> set[str]:
         """What runs on a host, of etcd and of the control plane."""
-        lines = self.lab.ssh(host, "ps -eo args", check=False).splitlines()
+        lines = self.lab.ssh(host, "ps -eo args").splitlines()
         return {os.path.basename(line.split()[0]) for line in lines if line.split()} & {"etcd", *kubeadm.PODS}
 
     def configured(self, name: str) -> None:

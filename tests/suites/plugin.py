@@ -41,7 +41,9 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
     markers = {item.nodeid: {marker.name for marker in item.iter_markers()} for item in items}
     if config.args_source == config.ArgsSource.TESTPATHS and (faults := lists.faults(markers)):
         pytest.exit("fix tests/suites/lists.toml: " + "; ".join(faults), returncode=pytest.ExitCode.USAGE_ERROR)
-    chosen = {test for test in markers if text in test and suite in lists.suites_of(test, markers[test])}
+    chosen = {
+        test for test in markers if selection.contains(test, text) and suite in lists.suites_of(test, markers[test])
+    }
     summary = ""
     if suite == QUICK:
         summary = _left_out(

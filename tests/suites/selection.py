@@ -66,6 +66,11 @@ def listed(test: str, patterns: Sequence[str]) -> bool:
     return any(_compiled(pattern).match(test) for pattern in patterns)
 
 
+def contains(test: str, text: str) -> bool:
+    """Return whether a test's id contains a text, in which ``*`` matches anything."""
+    return bool(re.search(".*".join(map(re.escape, text.removeprefix("./").split("*"))), test))
+
+
 @cache
 def _compiled(pattern: str) -> re.Pattern[str]:
     return re.compile(".*".join(map(re.escape, pattern.split("*"))) + r"(?:$|/|::|\[)")

@@ -1,0 +1,57 @@
+"""One full round trip on each kind of host: power cut, recover, roll back, recover, shut down, start."""
+
+import pytest
+
+from .test_kubernetes import deploy, listed, works, written
+from .test_layouts import there_and_back
+from .test_off_switch import do, reboot, shut_down, whole
+from .world import fails_to_start
+
+pytestmark = pytest.mark.timeout(1500)
+
+
+def off_and_on(world):
+    """Shut down under load, lose power, and start again with every acknowledged write."""
+    yes = world.yes
+    shut_down(world, yes, "--hold")
+    reboot(world)
+    report = do(world, yes, "startup")
+    assert (report["as_certified"], report["recovery"]) == (True, None)
+    whole(world)
+
+
+@pytest.mark.parametrize(
+    "options",
+    [{}, {"engine": "podman"}, {"no_python": ("node2",)}],
+    ids=["systemd", "container", "no python"],
+)
+def test_hosts(up, options):
+    world = up(**options)
+    there_and_back(world)
+    off_and_on(world)
+
+
+@pytest.mark.kubeadm
+def test_kubeadm(up):
+    """Objects written through the API servers survive, and Kubernetes still schedules pods at the end."""
+    world = up(kubeadm=True)
+    deploy(world)
+    first = written(world, "node1", "first")
+    fails_to_start(world)
+    before, yes = world.picture(), world.yes
+    report = world.requorum("recover", *yes, "-o", "json").answer
+    assert (report["verdict"], report["predicted_lost_max"]) == ("rebuild", 0)
+    world.whole(report)
+    assert listed(world, "node2").items() >= first.items()
+
+    # Kubernetes has written since the recovery, so the rollback must be allowed to discard that.
+    world.requorum("rollback", report["run"], "--discard-writes", 1_000_000, *yes)
+    assert world.picture() == before
+    assert world.left_over() == []
+
+    world.whole(world.recover())
+    second = written(world, "node2", "second")
+    assert min(second.values()) > max(first.values())
+    off_and_on(world)
+    assert listed(world, "node3").items() >= (first | second).items()
+    works(world, 3)

@@ -1,0 +1,136 @@
+"""What ``./dev lint``, ``./dev test`` and ``./dev soak`` do once the environment is set up."""
+
+import os
+import random
+import signal
+import subprocess
+import sys
+import tempfile
+from pathlib import Path
+
+import click
+
+from lab import etcds
+from lab.programs import LabError
+from requorum.errors import RequorumError
+from tests.suites.selection import INTEGRATION, QUICK, SOAK
+
+ROOT = Path(__file__).parents[2]
+RUFF = (["ruff", "check", "."], ["ruff", "format", "--check", "."])
+SLOW_LINTERS = (["mypy"], ["lint-imports", "--no-logo"])
+PYTEST = [sys.executable, "-m", "pytest"]
+COVERAGE = [sys.executable, "-m", "coverage"]
+PREPARE = [sys.executable, "-m", "lab", "prepare"]
+WORKERS = max(3, min(len(os.sched_getaffinity(0)), 8))
+"""One more than two cores: some tests mostly wait."""
+NO_TESTS = 5
+"""pytest's exit code when it collects nothing."""
+
+
+def run(*commands: list[str]) -> int:
+    """Run commands in turn until one fails, and return its exit code."""
+    for argv in commands:
+        with subprocess.Popen(argv, cwd=ROOT) as child:
+            interrupt = signal.signal(signal.SIGINT, signal.SIG_IGN)  # the child gets Ctrl-C too, and cleans up
+            child.wait()
+            signal.signal(signal.SIGINT, interrupt)
+        if child.returncode:
+            return child.returncode
+    return 0
+
+
+def suite(name: str, workers: int = WORKERS) -> list[str]:
+    """Return pytest's arguments for a suite. The results, with each test's duration, are kept in ``build/``."""
+    # Only the quick suite may be reordered: the others start with what matters most.
+    spread = ["--dist", "worksteal"] if name == QUICK else ["--dist", "load", "--maxschedchunk", "1"]
+    return ["--suite", name, "-n", str(workers), *spread, "-q", "--durations", "5", f"--junitxml=build/{name}.xml"]
+
+
+def use_etcd(directory: Path) -> None:
+    os.environ["REQUORUM_TEST_ETCD_DIR"] = str(directory)
+
+
+@click.group()
+def main() -> None:
+    pass
+
+
+@main.command()
+def lint() -> None:
+    """Run ruff on all code, mypy on source code, and the import contracts."""
+    sys.exit(run(*RUFF, *SLOW_LINTERS))
+
+
+@main.command(context_settings={"ignore_unknown_options": True})
+@click.option("--integration", is_flag=True, help="Run the integration suite instead. Needs root on Debian.")
+@click.option("--all", "everything", is_flag=True, help="Run every test of every suite. Takes hours.")
+@click.option("--coverage", is_flag=True, help="Run the quick suite and report branch coverage.")
+@click.argument("words", nargs=-1, type=click.UNPROCESSED, metavar="[PYTEST-ARGUMENT]...")
+def test(integration: bool, everything: bool, coverage: bool, words: tuple[str, ...]) -> None:
+    """Run the linters and the quick suite. With a path or a test id, run just those tests, whatever their suite."""
+    if integration + everything + coverage > 1:
+        raise click.UsageError("choose one of --integration, --all and --coverage")
+    if not (integration or everything or coverage) and words:
+        sys.exit(run([*PYTEST, *words]))
+    os.environ.pop("REQUORUM_SEED", None)  # the gate never depends on a seed left in the shell
+    if integration or everything:
+        if os.geteuid() != 0:
+            raise LabError("these tests need root, to make lab hosts", "rerun with sudo, or run ./dev test")
+        use_etcd(etcds.folder_of(etcds.STABLE))
+        if everything:
+            sys.exit(run(*RUFF, *SLOW_LINTERS, [*PREPARE, "--all"], [*PYTEST, "-n", "2", "-q", *words]))
+        sys.exit(run(PREPARE, [*PYTEST, *suite(INTEGRATION, 3), *words]))
+    if coverage:
+        use_etcd(etcds.for_tests())
+        measured = [*COVERAGE, "run", "-m", "pytest", *suite(QUICK), *words]
+        sys.exit(run([*COVERAGE, "erase"], measured, [*COVERAGE, "combine", "-q"], [*COVERAGE, "report"]))
+    sys.exit(run(*RUFF) or _quick())
+
+
+def _quick() -> int:
+    """Run the quick suite beside the slow linters, and print what those found at the end."""
+    with tempfile.TemporaryFile("w+") as output:
+        linters = [subprocess.Popen(argv, cwd=ROOT, stdout=output, stderr=output) for argv in SLOW_LINTERS]
+        try:
+            use_etcd(etcds.for_tests())
+            code = run([*PYTEST, *suite(QUICK)])
+        finally:
+            failed = [linter.args[0] for linter in linters if linter.wait()]
+        output.seek(0)
+        click.echo(f"{output.read()}{' and '.join(failed)} failed" if failed else "ruff, mypy and lint-imports passed")
+    return code or bool(failed)
+
+
+@main.command()
+@click.option("--minutes", type=click.FloatRange(0, min_open=True), help="Start no test after this time.")
+@click.option("--jobs", type=click.IntRange(1), default=2, show_default=True, help="Tests to run at once.")
+@click.option("--list", "only_list", is_flag=True, help="Print the tests in order, and when each last passed.")
+@click.argument("pattern", default="")
+def soak(minutes: float | None, jobs: int, only_list: bool, pattern: str) -> None:
+    """Run the tests that CI leaves out, least recently passed first, with a fresh seed (or REQUORUM_SEED).
+
+    PATTERN keeps the tests whose id contains it, such as tests/lab or test_way_out; * matches anything.
+    """
+    seed = os.environ.setdefault("REQUORUM_SEED", str(random.SystemRandom().randrange(1 << 30)))
+    if not seed.isdecimal():
+        raise click.UsageError(f"REQUORUM_SEED must be a whole number, not {seed!r}")
+    words = [f"--matching={pattern}", *([f"--minutes={minutes}"] if minutes else [])]
+    if only_list:
+        code = run([*PYTEST, "--suite", SOAK, "--collect-only", "-qqq", *words])
+    else:
+        click.echo(f"seed {seed}")
+        use_etcd(etcds.for_tests())
+        code = run([*PYTEST, *suite(SOAK, jobs), *words])
+    if code == NO_TESTS:
+        raise LabError(
+            f"no soak test that can run here matches {pattern!r}",
+            "./dev soak --list shows them; ./dev test PATH runs tests of any suite",
+        )
+    sys.exit(code)
+
+
+if __name__ == "__main__":
+    try:
+        main(prog_name="./dev")
+    except (LabError, RequorumError) as err:
+        sys.exit(f"error: {err}" + (f"\nhint: {err.hint}" if err.hint else ""))
