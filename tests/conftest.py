@@ -4,8 +4,7 @@ import os
 import shutil
 import signal
 import subprocess
-import time
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, contextmanager
 from pathlib import Path
 
@@ -13,12 +12,9 @@ import pytest
 from hypothesis import settings
 
 from lab import etcds
-from requorum.etcdfiles.mvcc import dbfile
 from requorum.rehearsal import cluster
-from requorum.rehearsal.cluster import Member
 from requorum.rehearsal.gateway import Gateway
-from requorum.rehearsal.load import Load
-from tests.limits import patient
+from tests.fixtures import store
 
 settings.register_profile("fixed", derandomize=True, print_blob=True)
 settings.register_profile("fresh", derandomize=False, print_blob=True)
@@ -28,8 +24,6 @@ signal.signal(signal.SIGINT, signal.default_int_handler)
 """A suite that a script starts in the background is given an ignored Ctrl-C, and would hand that on to all it starts."""
 os.environ["PYTHONFAULTHANDLER"] = "1"
 """An interpreter that crashes says where."""
-
-ACKNOWLEDGED_WRITES = 600
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
@@ -44,40 +38,9 @@ def etcd_dir() -> Path:
 
 
 @pytest.fixture(scope="session")
-def crashed(etcd_dir: Path, tmp_path_factory: pytest.TempPathFactory) -> Path:
+def crashed(tmp_path_factory: pytest.TempPathFactory) -> Path:
     """A three-member cluster killed at once under load: ``m1/data`` to ``m3/data``. To be read only."""
-    root = tmp_path_factory.mktemp("crashed")
-    members = cluster.lay_out(root, 3, etcd_dir, "crashed")
-    for member, seconds in zip(members, (1.0, 1.3, 1.7), strict=True):
-        with member.config.open("a") as config:
-            config.write(f"backend-batch-interval: {seconds * 1e9:.0f}\n")  # each db lags its log in its own way
-    load = Load([member.client_url for member in members], writers=8, seed=1)
-    try:
-        running = cluster.start(members, etcd_dir)
-        load.start()
-        load.wait_for(ACKNOWLEDGED_WRITES, seconds=patient(60))
-        _wait_until_they_lag(members)
-        cluster.kill_at_once(running)
-    finally:
-        load.stop()
-        cluster.end_all_below(root)
-    for spare in root.glob("m*/data/member/wal/*.tmp"):
-        spare.unlink()  # 64 MB of zeroes that no test reads
-    return root
-
-
-def _wait_until_they_lag(members: Sequence[Member]) -> None:
-    """Wait until every db holds something and lags its log, and one of them another."""
-    gateway, deadline = Gateway(members[0].client_url), time.monotonic() + 60
-    try:
-        while True:
-            dbs = [dbfile.read_facts(str(member.data_dir / "member/snap/db")).revision for member in members]
-            if min(dbs) > 20 and max(dbs) - min(dbs) > 20 and gateway.revision() - max(dbs) > 20:
-                return
-            assert time.monotonic() < deadline, f"the dbs stand too close to each other: {dbs}"
-            time.sleep(0.01)
-    finally:
-        gateway.close()
+    return store.obtain("crashed", tmp_path_factory.mktemp("crashed"), etcds.for_tests()).root
 
 
 @pytest.fixture

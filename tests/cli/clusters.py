@@ -3,6 +3,7 @@
 import os
 import shutil
 import subprocess
+from collections.abc import Sequence
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 
@@ -12,7 +13,8 @@ from requorum.etcdfiles.wal import scan, waldir
 from requorum.rehearsal import cluster, wreck
 from requorum.rehearsal.cluster import Member
 from requorum.rehearsal.gateway import Gateway
-from requorum.rehearsal.load import Load
+from requorum.rehearsal.load import Load, Operation
+from tests.fixtures.killing import db_revisions, kill_when
 from tests.limits import patient
 
 MB = 1 << 20
@@ -31,6 +33,7 @@ class Cluster:
     confirm: str = ""
     mounts: list[Path] = field(default_factory=list)
     running: list["subprocess.Popen[bytes]"] = field(default_factory=list)
+    operations: tuple[Operation, ...] = ()
 
     @property
     def inventory(self) -> Path:
@@ -157,22 +160,34 @@ class Cluster:
         shutil.rmtree(self.root, ignore_errors=True)
 
 
-def crash(root: Path, members: int, etcd_dir: Path, name: str, writes: int, **settings: str) -> Cluster:
+def crash(
+    root: Path,
+    members: int,
+    etcd_dir: Path,
+    name: str,
+    writes: int,
+    *,
+    seed: int = 1,
+    ports: Sequence[int] = (),
+    **settings: str,
+) -> Cluster:
     """A cluster that was killed at once under load."""
-    made = Cluster(root, etcd_dir, cluster.lay_out(root, members, etcd_dir, name))
+    made = Cluster(root, etcd_dir, cluster.lay_out(root, members, etcd_dir, name, ports=ports))
     for member in made.members:
         made.set(member, **settings)
-    load = Load([member.client_url for member in made.members], writers=4, seed=1)
+    load = Load([member.client_url for member in made.members], writers=4, seed=seed)
     try:
         made.start()
         load.start()
         load.wait_for(writes // 2, seconds=patient(60))
         made.save_snapshot()
         load.wait_for(writes, seconds=patient(60))
-        made.kill()
+        kill_when(made.running, lambda: min(db_revisions(made.members)) > writes // 2, "every db holds half the load")
+        made.running.clear()
     finally:
         load.stop()
         cluster.end_all_below(root)
+    made.operations = tuple(load.operations)
     settle(made, name)
     return made
 
@@ -183,7 +198,12 @@ def settle(made: Cluster, name: str) -> None:
         spare.unlink()
     for segment in made.root.glob("m*/data/member/wal/*.wal"):
         os.truncate(segment, len(segment.read_bytes().rstrip(b"\0")) // MB * MB + 2 * MB)
-    made.confirm = f"{name}-{waldir.read_log(str(made.data / 'member' / 'wal')).cluster_id:016x}"[: len(name) + 9]
+    made.confirm = confirmation(made.first, name)
+
+
+def confirmation(member: Member, name: str) -> str:
+    """Return the word that requorum asks for before it changes the member's cluster."""
+    return f"{name}-{waldir.read_log(str(member.data_dir / 'member' / 'wal')).cluster_id:016x}"[: len(name) + 9]
 
 
 def copy(source: Cluster, root: Path) -> Cluster:
@@ -199,7 +219,7 @@ def copy(source: Cluster, root: Path) -> Cluster:
         new.config.write_text(text)
     inventory = root / "inventory.yaml"
     inventory.write_text(inventory.read_text().replace(str(source.root), str(root)))
-    return Cluster(root, source.etcd_dir, members, source.confirm)
+    return Cluster(root, source.etcd_dir, members, source.confirm, operations=source.operations)
 
 
 def lowest(made: Cluster) -> Member:

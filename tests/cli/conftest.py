@@ -7,6 +7,9 @@ from pathlib import Path
 
 import pytest
 
+from lab import etcds
+from tests.fixtures import store
+
 from . import clusters
 from .clusters import Cluster
 from .process import Requorum
@@ -39,21 +42,48 @@ def old_etcd_dir() -> Path:
     return Path(spec.origin).parent / "etcdbin"
 
 
-@pytest.fixture(scope="session")
-def crashed_one(etcd_dir: Path, tmp_path_factory: pytest.TempPathFactory) -> Cluster:
-    """A killed cluster of one, with a .snap file. To be copied only."""
-    root = tmp_path_factory.mktemp("one") / "cluster"
-    return clusters.crash(root, 1, etcd_dir, "solo", 300, snapshot_count="100")
+def _cluster(supply: Callable, kind: str, tmp_path_factory: pytest.TempPathFactory) -> Cluster:
+    killed = supply(kind, tmp_path_factory.mktemp(kind) / "cluster", etcds.for_tests())
+    confirm = clusters.confirmation(killed.members[0], kind)
+    return Cluster(killed.root, killed.etcd_dir, [*killed.members], confirm, operations=killed.operations)
 
 
 @pytest.fixture(scope="session")
-def crashed_three(etcd_dir: Path, tmp_path_factory: pytest.TempPathFactory) -> Cluster:
-    """A killed cluster of three. To be copied only."""
-    return clusters.crash(tmp_path_factory.mktemp("three") / "cluster", 3, etcd_dir, "trio", 300)
+def crashed_one(tmp_path_factory: pytest.TempPathFactory) -> Cluster:
+    """The stored cluster of one, with a .snap file. To be copied only, and never started."""
+    return _cluster(store.obtain, "solo", tmp_path_factory)
+
+
+@pytest.fixture(scope="session")
+def crashed_three(tmp_path_factory: pytest.TempPathFactory) -> Cluster:
+    """The stored cluster of three. To be copied only, and never started."""
+    return _cluster(store.obtain, "trio", tmp_path_factory)
+
+
+@pytest.fixture(scope="session")
+def startable_one(tmp_path_factory: pytest.TempPathFactory) -> Cluster:
+    """A cluster like ``crashed_one`` whose copies may be started.
+
+    Peer URLs are recorded in the disks, so parallel tests would meet on a stored cluster's ports. This one is generated on
+    ports that are reserved for the test process.
+    """
+    return _cluster(store.generate, "solo", tmp_path_factory)
+
+
+@pytest.fixture(scope="session")
+def startable_three(tmp_path_factory: pytest.TempPathFactory) -> Cluster:
+    """A cluster like ``crashed_three`` whose copies may be started."""
+    return _cluster(store.generate, "trio", tmp_path_factory)
 
 
 @pytest.fixture
-def copies(tmp_path: Path) -> Iterator[Callable[[Cluster], Cluster]]:
+def starts_etcd(request: pytest.FixtureRequest) -> bool:
+    """Whether the test has the ``etcd`` marker."""
+    return request.node.get_closest_marker("etcd") is not None
+
+
+@pytest.fixture
+def copies(tmp_path: Path, starts_etcd: bool) -> Iterator[Callable[[Cluster], Cluster]]:
     """``copies(cluster)``: a copy of a crashed cluster for this test; everything on it is ended afterwards."""
     made: list[Cluster] = []
 
@@ -62,28 +92,30 @@ def copies(tmp_path: Path) -> Iterator[Callable[[Cluster], Cluster]]:
         return made[-1]
 
     yield copy
+    server_logs = [path for cluster in made for path in cluster.root.glob("m*/etcd.log")]
     for cluster in made:
         cluster.end()
+    assert starts_etcd or store.SEED is not None or not server_logs, "this test starts etcd: mark it with `etcd`"
 
 
 @pytest.fixture
-def one(copies: Callable[[Cluster], Cluster], crashed_one: Cluster) -> Cluster:
-    """A copy of the crashed cluster of one."""
-    return copies(crashed_one)
+def one(request: pytest.FixtureRequest, copies: Callable[[Cluster], Cluster], starts_etcd: bool) -> Cluster:
+    """A copy of a crashed cluster of one. Only a test with the ``etcd`` marker may start it."""
+    return copies(request.getfixturevalue("startable_one" if starts_etcd else "crashed_one"))
 
 
 @pytest.fixture
-def three(copies: Callable[[Cluster], Cluster], crashed_three: Cluster) -> Cluster:
-    """A copy of the crashed cluster of three."""
-    return copies(crashed_three)
+def three(request: pytest.FixtureRequest, copies: Callable[[Cluster], Cluster], starts_etcd: bool) -> Cluster:
+    """A copy of a crashed cluster of three. Only a test with the ``etcd`` marker may start it."""
+    return copies(request.getfixturevalue("startable_three" if starts_etcd else "crashed_three"))
 
 
 @pytest.fixture
-def requorum(tmp_path: Path) -> Iterator[Requorum]:
-    """``requorum(*words, code=N)``."""
+def requorum(tmp_path: Path, starts_etcd: bool) -> Iterator[Requorum]:
+    """``requorum(*words, code=N)``: a real process in a test with the ``etcd`` marker, else a call in this process."""
     state = tmp_path / "state"
     state.mkdir()
-    made = Requorum(state)
+    made = Requorum(state, in_process=not starts_etcd)
     yield made
     made.kill_all()
 

@@ -11,6 +11,8 @@ from pathlib import Path
 
 from tests.limits import patient
 
+from . import in_process
+
 SECONDS = 300.0
 
 
@@ -35,12 +37,19 @@ class Requorum:
     state: Path
     more: Mapping[str, str] = field(default_factory=dict)
     started: list["subprocess.Popen[str]"] = field(default_factory=list)
+    in_process: bool = False
+    """Whether a call runs inside the test process. ``start`` always starts a real one."""
 
-    def __call__(self, *words: object, code: int, seconds: float = SECONDS, answers: bool = False) -> Ended:
+    def __call__(
+        self, *words: object, code: int | tuple[int, ...], seconds: float = SECONDS, answers: bool = False
+    ) -> Ended:
         """Run to the end, and hold it to the exit code and to the form of its messages.
 
         ``answers``: the code is the answer itself (``check``), and no failure is told.
         """
+        texts = [str(word) for word in words]
+        if self.in_process and in_process.STICKY_OPTIONS.isdisjoint(texts):
+            return _checked(Ended(*in_process.run(texts, self.env, self.state)), code, answers=answers)
         return self.end(self.start(*words), code=code, seconds=seconds, answers=answers)
 
     def start(self, *words: object) -> "subprocess.Popen[str]":
@@ -71,10 +80,7 @@ class Requorum:
             child.kill()
             out, err = child.communicate(timeout=10)
             raise AssertionError(f"it hangs: no end within {seconds:.0f} s\n{out}\n{err}") from None
-        ended = Ended(child.returncode, out, err)
-        assert ended.code == code, f"exit code {ended.code}, not {code}\n{err}\n{out}"
-        well_formed(ended, answers=answers)
-        return ended
+        return _checked(Ended(child.returncode, out, err), code, answers=answers)
 
     def killed_at(self, event: str, kind: str, count: int, *words: object) -> None:
         """Run a command that is killed as soon as its journal has said something for the n-th time."""
@@ -121,6 +127,13 @@ def halting(name: str, event: str, kind: str, count: int, *words: object) -> lis
     """The same, for one that gets a signal at a moment (:mod:`.halted`)."""
     script = Path(__file__).with_name("halted.py")
     return [sys.executable, *(str(word) for word in (script, name, event, kind, count, *words))]
+
+
+def _checked(ended: Ended, code: int | tuple[int, ...], *, answers: bool) -> Ended:
+    allowed = code if isinstance(code, tuple) else (code,)
+    assert ended.code in allowed, f"exit code {ended.code}, not {code}\n{ended.err}\n{ended.out}"
+    well_formed(ended, answers=answers)
+    return ended
 
 
 def well_formed(ended: Ended, *, answers: bool = False) -> None:

@@ -17,6 +17,8 @@ from . import clusters
 from .clusters import Cluster
 from .process import Ended, Requorum
 
+pytestmark = pytest.mark.etcd
+
 QUOTA = 4 << 20
 VALUE = "v" * 40_000
 MOST = 400
@@ -89,6 +91,7 @@ def recovered(requorum: Requorum, full: Cluster) -> Ended:
     return done
 
 
+@pytest.mark.versions
 @pytest.mark.slow
 @pytest.mark.parametrize("version", etcds.VERSIONS)
 def test_history_fills_the_quota(version: str, requorum: Requorum, made: Make) -> None:

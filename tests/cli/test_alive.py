@@ -19,6 +19,8 @@ from . import clusters
 from .clusters import Cluster
 from .process import Requorum, wait_until
 
+pytestmark = pytest.mark.etcd
+
 DB = "member/snap/db"
 LOOKS = 2
 

@@ -22,10 +22,6 @@ from . import clusters, originals
 from .clusters import Cluster
 from .process import Requorum, wait_until
 
-pytestmark = pytest.mark.slow
-
-Copies = Callable[[Cluster], Cluster]
-
 
 def survey(requorum: Requorum, *words: object) -> dict[str, Any]:
     """A survey with its verdict, as JSON."""
@@ -50,6 +46,7 @@ def lose(three: Cluster) -> None:
             zero(path)
 
 
+@pytest.mark.etcd
 @pytest.mark.parametrize("where", ["snapshot.db", "backup/etcd 1.snapshot", "member/snap/saved", "../beside.db"])
 def test_a_snapshot_that_lies_there(requorum: Requorum, three: Cluster, where: str) -> None:
     """In or beside a data dir, under any name: it is a source by itself, and a whole recovery may go from it alone."""
@@ -113,6 +110,7 @@ def test_a_log_that_nothing_leads_to_any_more(requorum: Requorum, one: Cluster) 
     assert f"requorum rebuild {elsewhere} -o FILE" in danger
 
 
+@pytest.mark.etcd
 @pytest.mark.parametrize("name", ["member.bak", "member-20240101", "old member"])
 def test_a_member_folder_of_another_name(requorum: Requorum, one: Cluster, name: str, tmp_path: Path) -> None:
     """It is named beside a new, empty one, and taken as a data dir is: the same comes of it."""
@@ -184,12 +182,11 @@ def test_members_on_one_host_are_no_finds(requorum: Requorum, three: Cluster, tm
     assert alone["survey"]["members"][0]["around"]["folders"] == []
 
 
-def test_another_cluster_on_the_same_hosts(
-    requorum: Requorum, one: Cluster, copies: Copies, crashed_three: Cluster
-) -> None:
+@pytest.mark.etcd
+def test_another_cluster_on_the_same_hosts(requorum: Requorum, one: Cluster, three: Cluster) -> None:
     """As Kubernetes' etcd-events, beside the data dir, and further than it: no danger, and no doubt of a run that goes on once it
     has grown."""
-    events = copies(crashed_three)
+    events = three
     clusters.spoil_log(one.first)
     beside = one.data.with_name(f"{one.data.name}-events")
     events.start()
@@ -204,6 +201,7 @@ def test_another_cluster_on_the_same_hosts(
     requorum("resume", requorum.run_name(), *one.yes, code=0)
 
 
+@pytest.mark.etcd
 def test_a_longer_disk_of_the_cluster_itself(requorum: Requorum, one: Cluster) -> None:
     """Under another path it is a danger, whatever the address that its configuration has now."""
     kept = one.data.with_name(f"{one.data.name}-old")
@@ -217,6 +215,7 @@ def test_a_longer_disk_of_the_cluster_itself(requorum: Requorum, one: Cluster) -
     assert "of this very member" in danger
 
 
+@pytest.mark.etcd
 def test_disks_that_were_set_back_while_they_were_off(requorum: Requorum, three: Cluster) -> None:
     """All of them, to one moment: they agree with each other, and only what etcd wrote in its own log tells that it had come
     further. A start on them makes them the cluster again: from then on that counts."""
@@ -243,6 +242,7 @@ def test_disks_that_were_set_back_while_they_were_off(requorum: Requorum, three:
     assert "was served" not in str(survey(requorum, "-i", three.inventory)["verdict"])
 
 
+@pytest.mark.etcd
 def test_a_run_that_is_half_done(requorum: Requorum, one: Cluster) -> None:
     """Killed once the data was set aside: the survey says which run has it, and what to type; that is right."""
     clusters.spoil_log(one.first)
@@ -265,6 +265,7 @@ def test_a_run_that_is_half_done(requorum: Requorum, one: Cluster) -> None:
     assert not [text for text in found(told, "danger") if "half done" in text]
 
 
+@pytest.mark.etcd
 def test_recover_again_after_it_was_killed(requorum: Requorum, one: Cluster) -> None:
     """Killed once etcd serves again: whoever types the same again is told of the run, not only that nothing is to be done."""
     child = requorum.start("recover", "-i", one.inventory, *one.yes)
@@ -276,6 +277,7 @@ def test_recover_again_after_it_was_killed(requorum: Requorum, one: Cluster) -> 
     assert ended.hint.startswith(f"hint: requorum resume {requorum.run_name()} goes on")
 
 
+@pytest.mark.etcd
 def test_cleanup_keeps_what_is_not_etcds(requorum: Requorum, one: Cluster) -> None:
     """A backup and a script in the data dir stay there; what etcd and requorum had made is gone."""
     clusters.spoil_log(one.first)
@@ -311,6 +313,7 @@ def _flags(cluster: Cluster) -> list[str]:
     ]
 
 
+@pytest.mark.etcd
 @pytest.mark.parametrize(
     ("lost", "how"), [*(("deleted", how) for how in STARTED), ("moved", "config"), ("moved", "flag=")]
 )
@@ -361,6 +364,7 @@ def _serves(cluster: Cluster) -> bool:
         return False
 
 
+@pytest.mark.etcd
 def test_nothing_is_stopped_that_holds_the_only_copy(requorum: Requorum, three: Cluster) -> None:
     """The last member of three runs on deleted files, without a leader: recover refuses, and it runs on."""
     for member in three.members[1:]:
@@ -387,6 +391,8 @@ def _log_of(cluster: Cluster) -> str:
     return path.read_text(errors="replace") if path.exists() else ""
 
 
+@pytest.mark.versions
+@pytest.mark.etcd
 @pytest.mark.parametrize("where", ["log", "snap"])
 def test_keys_of_the_v2_api(requorum: Requorum, one: Cluster, where: str, tmp_path: Path) -> None:
     """They are in no db: warned about, kept by a start as is, and a rebuild is refused unless its source is named."""
@@ -425,6 +431,7 @@ def _v2(cluster: Cluster, key: str, method: str) -> None:
         answer.read()
 
 
+@pytest.mark.etcd
 def test_values_that_look_like_v2_requests(one: Cluster) -> None:
     """A client's value with the very bytes of such a request is no v2 key."""
     one.start()

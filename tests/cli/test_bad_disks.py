@@ -13,8 +13,6 @@ from requorum.rehearsal import wreck
 from .clusters import Cluster
 from .process import Requorum
 
-pytestmark = pytest.mark.slow
-
 
 def _replace(path: Path, content: bytes) -> None:
     path.unlink()
@@ -55,8 +53,8 @@ BAD: dict[str, Callable[[Path], None]] = {
 
 @pytest.mark.parametrize("kind", BAD)
 @pytest.mark.parametrize("place", ["db", "wal"])
-def test_a_bad_file_of_a_member(requorum: Requorum, one: Cluster, tmp_path: Path, place: str, kind: str) -> None:
-    """survey says what is wrong with which file; plan and rebuild go on with what is left: a db without its log, or a log
+def test_a_bad_file_of_a_member(requorum: Requorum, one: Cluster, place: str, kind: str) -> None:
+    """survey says what is wrong with which file; plan goes on with what is left: a db without its log, or a log
     that reaches back to its start."""
     path: Path = getattr(one, place)
     BAD[kind](path)
@@ -67,11 +65,19 @@ def test_a_bad_file_of_a_member(requorum: Requorum, one: Cluster, tmp_path: Path
         told += r"|danger: data: must not start as it is: it would swallow writes"
     assert re.search(told, output), output
     _planned(requorum, one, kind)
-    if kind in ("truncated", "pipe"):
-        out = tmp_path / "out.db"
-        unproven = 3 if place == "wal" else 0  # what the log's end held, nobody knows
-        requorum("rebuild", one.data, "-o", out, "--etcd-dir", one.etcd_dir, code=unproven, seconds=30)
-        assert out.exists()
+    assert before == (one.disks(), one.configs())
+
+
+@pytest.mark.etcd
+@pytest.mark.parametrize("kind", ["truncated", "pipe"])
+@pytest.mark.parametrize("place", ["db", "wal"])
+def test_rebuild_with_a_bad_file(requorum: Requorum, one: Cluster, tmp_path: Path, place: str, kind: str) -> None:
+    """rebuild uses what is left. Without the end of the WAL it cannot prove that nothing is lost."""
+    BAD[kind](getattr(one, place))
+    before = one.disks(), one.configs()
+    out = tmp_path / "out.db"
+    requorum("rebuild", one.data, "-o", out, "--etcd-dir", one.etcd_dir, code=3 if place == "wal" else 0, seconds=30)
+    assert out.exists()
     assert before == (one.disks(), one.configs())
 
 

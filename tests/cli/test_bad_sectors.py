@@ -88,6 +88,7 @@ def middle(record: Record) -> Hit:
     return Path(record.path), (record.offset + record.end) // 2
 
 
+@pytest.mark.root
 def test_a_log_is_read_past_a_bad_sector(on_bad_disk: Callable[..., Path], crashed: Path) -> None:
     """The entries in the bad block are unreadable, those that merely touch it may be, and all others are what they were."""
     disk = on_bad_disk(lambda root: [middle(entries(root / "m1/data")[300])])
@@ -109,6 +110,7 @@ def test_a_log_is_read_past_a_bad_sector(on_bad_disk: Callable[..., Path], crash
     assert told == [(block, "the disk does not give back 4096 bytes")]
 
 
+@pytest.mark.root
 def test_a_log_whose_end_is_on_a_bad_sector_was_not_read_to_its_end(on_bad_disk: Callable[..., Path]) -> None:
     """What cannot be read may be an entry that was acknowledged: it is not taken for the empty room behind the last one."""
 
@@ -122,6 +124,7 @@ def test_a_log_whose_end_is_on_a_bad_sector_was_not_read_to_its_end(on_bad_disk:
     assert "unreadable" in {damage.kind for damage in log.damage}
 
 
+@pytest.mark.root
 def test_a_db_with_bad_sectors_tells_what_it_can(on_bad_disk: Callable[..., Path], crashed: Path) -> None:
     """A leaf and a meta page are bad: both are named, and the rest is read. The db is large enough for several processes."""
 
@@ -147,6 +150,7 @@ def test_a_db_with_bad_sectors_tells_what_it_can(on_bad_disk: Callable[..., Path
     )
 
 
+@pytest.mark.root
 @pytest.mark.parametrize("likely", [1, 3])
 def test_a_bad_sector_within_a_page_that_runs_over(on_bad_disk: Callable[..., Path], likely: int) -> None:
     """A page of three, its last one bad: it is the disk, not the end of the file, however many are read in one go."""
@@ -177,6 +181,7 @@ def test_a_bad_sector_within_a_page_that_runs_over(on_bad_disk: Callable[..., Pa
     assert bad.value.kind == "unreadable"
 
 
+@pytest.mark.root
 def test_bad_sectors_everywhere_and_nothing_lost(
     requorum: Requorum, on_bad_disk: Callable[..., Path], etcd_dir: Path, tmp_path: Path
 ) -> None:
@@ -205,6 +210,7 @@ def test_bad_sectors_everywhere_and_nothing_lost(
     assert (source["loss"]["at_most"], source["loss"]["unproven"]) == (0, "")
 
 
+@pytest.mark.root
 def test_a_bad_sector_where_nothing_lies_does_no_harm(
     requorum: Requorum, on_bad_disk: Callable[..., Path], etcd_dir: Path, tmp_path: Path
 ) -> None:

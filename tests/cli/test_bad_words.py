@@ -14,8 +14,6 @@ from .clusters import Cluster
 from .process import Requorum
 from .test_bad_disks import BAD
 
-pytestmark = pytest.mark.slow
-
 
 @pytest.mark.parametrize("kind", BAD)
 def test_a_bad_inventory(requorum: Requorum, tmp_path: Path, kind: str) -> None:
@@ -89,9 +87,7 @@ def test_a_wrong_value_in_a_member_config(requorum: Requorum, one: Cluster, old:
     port = one.first.client_url.rsplit(":", 1)[1]
     one.replace_in_config(one.first, old.format(client=port), new)
     requorum("survey", "-i", one.inventory, code=0)
-    child = requorum.start("plan", "-i", one.inventory)
-    assert child.wait(60) in (0, 2, 4)
-    requorum.end(child, code=child.returncode)
+    requorum("plan", "-i", one.inventory, code=(0, 2, 4))
 
 
 @pytest.mark.parametrize(
@@ -120,7 +116,7 @@ def test_a_path_that_cannot_be(requorum: Requorum, one: Cluster) -> None:
 def _stop(requorum: Requorum, cluster: Cluster) -> str:
     """Stop a run at its fence, because a program that is no etcd has the db open; its name."""
     with cluster.db.open("r+b"):
-        requorum("recover", "-i", cluster.inventory, *cluster.yes, code=7)
+        requorum.end(requorum.start("recover", "-i", cluster.inventory, *cluster.yes), code=7)
     return requorum.run_name()
 
 
@@ -190,6 +186,7 @@ def test_a_strange_line_in_a_journal(requorum: Requorum, stopped: tuple[Cluster,
     assert configs == cluster.configs()
 
 
+@pytest.mark.etcd
 def test_a_journal_cut_in_its_last_line(requorum: Requorum, one: Cluster) -> None:
     """After a power cut the half line is dropped; looking at the runs does not change the journal."""
     stopped = _stop(requorum, one)
@@ -222,13 +219,12 @@ def test_a_strange_lock(requorum: Requorum, one: Cluster, text: str) -> None:
     work = one.root / "m1" / "data.requorum"
     work.mkdir()
     (work / "lock.json").write_text(text)
-    child = requorum.start("recover", "-i", one.inventory, *one.yes)
-    assert child.wait(60) in (1, 8)
-    ended = requorum.end(child, code=child.returncode)
+    ended = requorum("recover", "-i", one.inventory, *one.yes, code=(1, 8))
     assert "run None" not in ended.err + ended.hint
     assert (work / "lock.json").read_text() == text
 
 
+@pytest.mark.etcd
 @pytest.mark.parametrize("kind", ["empty", "zeroes"])
 def test_a_lost_journal_does_not_cost_the_old_data(requorum: Requorum, one: Cluster, kind: str) -> None:
     """When the journal of a finished run is lost, a rollback does not claim success, and cleanup removes nothing."""
@@ -238,7 +234,6 @@ def test_a_lost_journal_does_not_cost_the_old_data(requorum: Requorum, one: Clus
     run = requorum.run_name()
     BAD[kind](requorum.state / "runs" / run / "journal.jsonl")
     for command in ("rollback", "cleanup"):
-        child = requorum.start(command, run, *one.yes)
-        child.wait(30)
+        requorum(command, run, *one.yes, code=(1, 2, 4))
     kept = [one.data, one.root / "m1" / "data.requorum" / run / "old"]
     assert before in [wreck.fingerprint(folder) for folder in kept], "the member's old data is gone for good"

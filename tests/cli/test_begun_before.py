@@ -12,6 +12,8 @@ from requorum.rehearsal import cluster, wreck
 
 from .process import Requorum
 
+pytestmark = [pytest.mark.versions, pytest.mark.etcd]
+
 FOUND = Path(__file__).resolve().parents[1] / "data" / "begun"
 ROOT, PROGRAMS, VERSION = "/tmp/begun-before", "/opt/etcd", "3.5.30"
 NAMES = ("m1", "m2", "m3")

@@ -5,6 +5,8 @@ import re
 import subprocess
 from pathlib import Path
 
+import pytest
+
 from lab import promtool
 from lab.programs import run
 
@@ -14,6 +16,7 @@ from .process import Requorum
 CONTRIB = Path(__file__).parents[2] / "contrib/prometheus"
 
 
+@pytest.mark.etcd
 def test_no_warning_stands_forever(requorum: Requorum, three: Cluster) -> None:
     """It is said once; it is accepted with a date and a reason, or mended with no restart, and only while all serve."""
     where, inventory, configs = ("-i", three.inventory), three.inventory.read_text(), three.configs()
@@ -57,6 +60,7 @@ def test_ready_without_etcd(requorum: Requorum, three: Cluster) -> None:
     assert three.disks() == before
 
 
+@pytest.mark.slow
 def test_prometheus(requorum: Requorum, one: Cluster, tmp_path: Path) -> None:
     """promtool takes the metrics, the rules and the dashboard's queries; with the file of a dead cluster an alert fires."""
     tool, path = promtool.fetched(), tmp_path / "etcd.prom"

@@ -10,6 +10,7 @@ from .process import Requorum
 from .terminal import Ask, dialogue
 
 
+@pytest.mark.etcd
 def test_the_right_name(one: Cluster, on_terminal: Ask) -> None:
     """The verdict and what is stopped are shown; the cluster's name lets the recovery go on, also at the second try."""
     clusters.spoil_log(one.first)
@@ -19,6 +20,7 @@ def test_the_right_name(one: Cluster, on_terminal: Ask) -> None:
     assert one.revision() > 100
 
 
+@pytest.mark.etcd
 @pytest.mark.parametrize(
     "answer",
     [b"\n", b"y\n\n", b"\x04", b"\x03"],
@@ -46,6 +48,7 @@ def test_anything_else(requorum: Requorum, one: Cluster, on_terminal: Ask, answe
     assert (one.disks(), one.configs()) == (before, configs)
 
 
+@pytest.mark.etcd
 def test_cleanup_wants_the_name_too(requorum: Requorum, one: Cluster, on_terminal: Ask) -> None:
     """What was set aside is removed for good only after the name was typed."""
     clusters.spoil_log(one.first)

@@ -5,11 +5,20 @@ import subprocess
 import sys
 from pathlib import Path
 
+import pytest
+
 from requorum.rehearsal import wreck
 
 from . import clusters
 from .clusters import Cluster
 from .process import Requorum, wait_until
+
+
+@pytest.fixture
+def requorum(requorum: Requorum) -> Requorum:
+    """Start a real process for every command."""
+    requorum.in_process = False
+    return requorum
 
 
 def test_help_lists_every_exit_code(requorum: Requorum) -> None:
@@ -19,6 +28,7 @@ def test_help_lists_every_exit_code(requorum: Requorum) -> None:
         assert any(line.split()[:1] == [str(code)] for line in output.splitlines()), code
 
 
+@pytest.mark.etcd
 def test_done_is_0_and_the_answer_is_on_stdout(requorum: Requorum, one: Cluster) -> None:
     """A recovery that loses nothing ends with 0; its answer is JSON on stdout and its progress on stderr."""
     done = requorum("recover", "-i", one.inventory, *one.yes, "-o", "json", code=0)
@@ -48,6 +58,7 @@ def test_usage_is_2(requorum: Requorum, one: Cluster) -> None:
     requorum("survey", one.data / "member", code=0)  # the inside of a data dir is as good as the dir
 
 
+@pytest.mark.etcd
 def test_done_with_warnings_is_3(requorum: Requorum, one: Cluster, old_etcd_dir: Path) -> None:
     """A recovery from a snapshot by an etcdutl that cannot raise the revision ends with 3, and says what is left to do."""
     wreck.lose_disk(one.first)
@@ -58,6 +69,7 @@ def test_done_with_warnings_is_3(requorum: Requorum, one: Cluster, old_etcd_dir:
     assert one.revision() > 100
 
 
+@pytest.mark.etcd
 def test_what_rebuild_wrote_can_be_recovered_from(requorum: Requorum, one: Cluster, tmp_path: Path) -> None:
     """The snapshot that ``rebuild`` makes of a cluster's disk is a snapshot of that cluster: ``recover`` takes it."""
     built = tmp_path / "built.db"
@@ -91,6 +103,7 @@ def test_no_usable_source_is_6(requorum: Requorum, one: Cluster) -> None:
     assert not one.data.exists()
 
 
+@pytest.mark.etcd
 def test_stopped_midway_is_7_and_resume_goes_on(requorum: Requorum, one: Cluster) -> None:
     """A backup program that has the db open is not killed: the run stops, says so, and goes on once it is gone."""
     clusters.spoil_log(one.first)
@@ -149,6 +162,7 @@ def test_interrupted_before_any_change_is_130(requorum: Requorum, one: Cluster, 
     assert before == (one.disks(), one.configs())
 
 
+@pytest.mark.etcd
 def test_interrupted_after_a_change_is_not_130(requorum: Requorum, one: Cluster) -> None:
     """Ctrl-C once etcd is fenced ends with 7 and the command that goes on: 130 would say that nothing was changed."""
     clusters.spoil_log(one.first)

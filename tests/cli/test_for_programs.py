@@ -14,6 +14,7 @@ from .clusters import Cluster
 from .process import Requorum, argv
 
 
+@pytest.mark.etcd
 def test_a_scripted_recovery_and_its_record(requorum: Requorum, one: Cluster) -> None:
     """Every line of the log is JSON, and the record outlasts rollback and cleanup."""
     clusters.spoil_log(one.first)
@@ -48,7 +49,9 @@ def test_a_scripted_recovery_and_its_record(requorum: Requorum, one: Cluster) ->
     assert "cleaned up" in json.loads(requorum("resume", run, "--log-json", code=2, answers=True).err)["message"]
 
 
-@pytest.mark.parametrize(("command", "code"), [("plan", 0), ("check", 1), ("recover", 0)])
+@pytest.mark.parametrize(
+    ("command", "code"), [("plan", 0), ("check", 1), pytest.param("recover", 0, marks=pytest.mark.etcd)]
+)
 def test_a_reader_that_leaves(requorum: Requorum, one: Cluster, command: str, code: int) -> None:
     """``2>&1 | head`` stops no run, and the exit code is the command's own."""
     reading, writing = os.pipe()
@@ -67,6 +70,7 @@ ASK = {
 }
 
 
+@pytest.mark.root
 @pytest.mark.slow
 @pytest.mark.parametrize("shell", ASK)
 def test_completion(requorum: Requorum, one: Cluster, shell: str) -> None:

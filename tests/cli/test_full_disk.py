@@ -14,6 +14,8 @@ from . import clusters
 from .clusters import MB, Cluster
 from .process import Requorum
 
+pytestmark = [pytest.mark.root, pytest.mark.etcd]
+
 PAGE = 4096
 
 

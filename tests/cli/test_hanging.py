@@ -15,6 +15,8 @@ from . import clusters
 from .clusters import Cluster
 from .process import Requorum, wait_until
 
+pytestmark = pytest.mark.etcd
+
 
 def _hanging(folder: Path, etcd_dir: Path) -> Path:
     """etcd's programs; restoring a snapshot hangs as long as the file that is returned is there."""
@@ -80,6 +82,7 @@ def test_an_etcd_that_was_stopped(requorum: Requorum, one: Cluster) -> None:
     assert one.revision() > 100
 
 
+@pytest.mark.root
 @pytest.mark.slow
 def test_an_etcd_whose_disk_does_not_answer(requorum: Requorum, one: Cluster) -> None:
     """It waits in a state that no signal ends: that is said, and once the disk answers the run goes on."""

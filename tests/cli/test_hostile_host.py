@@ -8,6 +8,8 @@ from pathlib import Path
 
 import pytest
 
+from tests import unprivileged
+
 from .process import argv
 
 pytestmark = pytest.mark.slow
@@ -61,6 +63,7 @@ def test_a_host_that_answers_anything(tmp_path: Path, mode: str) -> None:
     ssh = tmp_path / "ssh"
     ssh.write_text(SSH)
     ssh.chmod(0o755)
+    unprivileged.write_sudo(tmp_path)
     done = subprocess.run(
         argv("survey", "--hosts", "evil,good"),
         env={**os.environ, "PATH": f"{tmp_path}:{os.environ['PATH']}", "EVIL": mode, "NO_COLOR": "1"},

@@ -76,6 +76,7 @@ class TestThePlanThatWasSaved:
         assert (three.disks(), three.configs()) == (before, configs)
         assert not (requorum.state / "runs").exists()
 
+    @pytest.mark.etcd
     def test_a_terminal_is_asked(self, requorum: Requorum, three: Cluster, saved: Path, on_terminal: Ask) -> None:
         """On a terminal it is asked about; what is carried out, and how it ends, is what the disks say now."""
         code, shown = on_terminal(three.confirm.encode() + b"\n", "recover", "--plan", saved, seconds=120, times=2)
@@ -85,6 +86,7 @@ class TestThePlanThatWasSaved:
         assert three.revision() > 1_000_000
 
 
+@pytest.mark.etcd
 def test_the_proof_is_lost_behind_the_fence(requorum: Requorum, three: Cluster) -> None:
     """Between the plan and the last look two logs lose their ends: --yes ends with 4, fenced, nothing moved; the journal
     knows, a rollback brings all back, and a new plan says what is left."""
@@ -130,6 +132,7 @@ def _stop_at_the_workbench(requorum: Requorum, three: Cluster) -> None:
     requorum.end(child, code=7, seconds=40)
 
 
+@pytest.mark.etcd
 class TestWhatLives:
     """Nothing that answers with a leader is stopped by a recovery; ``fence`` is the word for that."""
 
@@ -209,6 +212,7 @@ def _add_a_member_that_exists(three: Cluster) -> None:
     wait_until(refused, "etcd refuses the member", 20)
 
 
+@pytest.mark.etcd
 class TestOneCluster:
     """Members that answer are one cluster only if they know each other."""
 
@@ -276,6 +280,7 @@ def _found_again(three: Cluster, members: list[Member]) -> None:
 class TestASourceThatIsNamed:
     """What the disks leave undecided the operator decides, after it was said what that means."""
 
+    @pytest.mark.etcd
     def test_a_cluster_of_one(self, requorum: Requorum, three: Cluster, tmp_path: Path) -> None:
         """The only disk left is of a cluster of one, three are expected: nobody is told to leave it out."""
         only = three.first
@@ -318,6 +323,7 @@ def test_a_disk_that_may_not_be_read_is_not_nothing(requorum: Requorum, one: Clu
     assert "--snapshot" in ended.hint
 
 
+@pytest.mark.etcd
 def test_a_revision_that_was_served(requorum: Requorum, one: Cluster) -> None:
     """A revision that a monitoring system has seen, and no disk shows, makes a warning: exit 3, wherever it is named."""
     clusters.spoil_log(one.first)
@@ -336,6 +342,7 @@ def test_a_revision_that_was_served(requorum: Requorum, one: Cluster) -> None:
 class TestTheRecordsOfEveryDisk:
     """What was built is compared with every db that counts, before anything is moved."""
 
+    @pytest.mark.etcd
     def test_they_agree(self, requorum: Requorum, three: Cluster) -> None:
         """Three disks of one cluster: the journal says whose records are all in what was built."""
         spoil_all(three)
@@ -348,6 +355,7 @@ class TestTheRecordsOfEveryDisk:
         whole = {"agree": ["m1", "m2", "m3"], "differ": [], "untold": []}
         assert [audit | {"agree": sorted(audit["agree"])} for audit in audits if audit["agree"]] == [whole]
 
+    @pytest.mark.etcd
     def test_one_that_changes_behind_the_last_look(self, requorum: Requorum, three: Cluster) -> None:
         """A byte of another db changes while the source is built: what was built is not what that db holds, and nothing is
         moved."""
@@ -377,6 +385,7 @@ class TestTheRecordsOfEveryDisk:
         requorum("rollback", requorum.run_name(), *three.yes, code=0)
         assert three.configs() == configs
 
+    @pytest.mark.etcd
     def test_rebuild_says_so(self, requorum: Requorum, three: Cluster, tmp_path: Path) -> None:
         """The same for copied dirs."""
         words = ("rebuild", *(member.data_dir for member in three.members), "-o", tmp_path / "out.db", "--etcd-dir")
@@ -421,6 +430,7 @@ class TestTheRecordsOfEveryDisk:
             audited = audit.audit(built, [same, other], ahead=ahead)
             assert (audited.agree, len(audited.differ)) == ((same.name,), 1)
 
+    @pytest.mark.etcd
     def test_a_compaction_explains_it(self, one: Cluster) -> None:
         """A db that was compacted holds less than an older one, and the same: before, at, and behind the compaction."""
         one.start()
@@ -436,6 +446,7 @@ class TestTheRecordsOfEveryDisk:
         assert audit.audit(after, [before]) == audit.Audit(agree=("before",), differ=(), untold=())
         assert audit.audit(before, [after]) == audit.Audit(agree=("after",), differ=(), untold=())
 
+    @pytest.mark.etcd
     def test_another_life_of_the_cluster(self, requorum: Requorum, one: Cluster) -> None:
         """The disk holds another history than the snapshot that was given: nothing is done unless the snapshot is named."""
         shutil.rmtree(one.data)
@@ -456,6 +467,7 @@ class TestTheRecordsOfEveryDisk:
         assert "given up, and kept in the old data: m1's db" in said(done.out)
 
 
+@pytest.mark.etcd
 def test_alive_at_the_last_moment(
     requorum: Requorum, three: Cluster, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:

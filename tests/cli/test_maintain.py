@@ -22,6 +22,8 @@ from .process import Requorum, argv, wait_until
 from .test_alarms import MOST, QUOTA, Make, fill, made, put, raise_alarm, type_what_it_says
 from .test_off_switch import change_members, do, id_of, named, replace_by_hand, written
 
+pytestmark = pytest.mark.etcd
+
 __all__ = ["made"]
 
 
@@ -36,6 +38,7 @@ def term(live: Cluster) -> int:
     return waldir.read_log(str(live.data / "member/wal"), live=True).last[0]
 
 
+@pytest.mark.versions
 @pytest.mark.slow
 @pytest.mark.parametrize("version", etcds.VERSIONS)
 def test_history_fills_the_quota(version: str, requorum: Requorum, made: Make) -> None:
@@ -60,6 +63,7 @@ def test_history_fills_the_quota(version: str, requorum: Requorum, made: Make) -
     put(full.first, "/after")
 
 
+@pytest.mark.versions
 @pytest.mark.slow
 @pytest.mark.parametrize("version", etcds.VERSIONS)
 def test_compacted_by_hand_to_the_newest(version: str, requorum: Requorum, made: Make) -> None:
@@ -126,6 +130,7 @@ def findings(requorum: Requorum, live: Cluster, *before: str) -> dict[str, str]:
     return {one["name"]: f"{one['level']}: {one['text']}" for one in json.loads(done.stdout)["findings"]}
 
 
+@pytest.mark.root
 def test_a_host_that_slept_and_a_db_that_grows(requorum: Requorum, made: Make) -> None:
     """In a time namespace the kernel's clocks are apart as they are after a suspend."""
     live = written(made(QUOTA))
@@ -141,6 +146,7 @@ def test_a_host_that_slept_and_a_db_that_grows(requorum: Requorum, made: Make) -
     assert "1 of 1 voters" in found["quorum-margin"]
 
 
+@pytest.mark.versions
 @pytest.mark.slow
 @pytest.mark.parametrize("version", etcds.VERSIONS)
 def test_members_that_stood_still(version: str, requorum: Requorum, made: Make) -> None:

@@ -28,6 +28,8 @@ from .process import Requorum, wait_until
 from .terminal import Ask, dialogue
 from .test_alarms import Make, made, put
 
+pytestmark = pytest.mark.etcd
+
 __all__ = ["made"]
 
 
@@ -110,6 +112,7 @@ def certificate_of(member: Member) -> Path:
     return Path(f"{member.data_dir}.requorum/power-off.json")
 
 
+@pytest.mark.versions
 @pytest.mark.slow
 @pytest.mark.parametrize("version", etcds.VERSIONS)
 def test_off_and_on(version: str, requorum: Requorum, made: Make) -> None:
@@ -308,6 +311,7 @@ def test_a_supervisor_starts_it_again(requorum: Requorum, made: Make) -> None:
     assert running(live) == []
 
 
+@pytest.mark.versions
 @pytest.mark.slow
 def test_what_is_under_way(requorum: Requorum, made: Make) -> None:
     """A member that runs a newer etcd, and a learner that has not started."""

@@ -12,7 +12,7 @@ from .clusters import Cluster
 from .process import Requorum
 from .terminal import dialogue
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.etcd, pytest.mark.slow]
 
 
 def consent(name: str) -> list[tuple[str, str]]:

@@ -8,6 +8,8 @@ import subprocess
 import sys
 from pathlib import Path
 
+import pytest
+
 from requorum.etcdfiles.mvcc import dbfile
 from requorum.rehearsal.gateway import b64
 
@@ -43,6 +45,7 @@ def test_the_example_of_the_reference(requorum: Requorum, three: Cluster) -> Non
     assert three.configs() == configs
 
 
+@pytest.mark.etcd
 def test_a_whole_recovery_and_back(requorum: Requorum, one: Cluster) -> None:
     """Agreed to beforehand, by the cluster's name; another name is refused before anything is done."""
     program = f"""
@@ -73,6 +76,7 @@ print(json.dumps([done.verdict, done.proof.revision, back.undone > 0, [row.state
     assert states == ["rolled back"]
 
 
+@pytest.mark.etcd
 def test_the_command_that_a_survey_ends_with(requorum: Requorum, one: Cluster) -> None:
     """It means all that was named: of old data dirs and a newer snapshot, that snapshot is taken."""
     shutil.copytree(one.data, one.root / "old")

@@ -6,7 +6,7 @@ from lab import etcds
 from manual import demo, disasters, pages
 from manual.terminal import wording
 
-pytestmark = [pytest.mark.etcd, pytest.mark.slow]
+pytestmark = [pytest.mark.versions, pytest.mark.etcd, pytest.mark.slow]
 
 DOCS = pages.ROOT / "docs"
 BY_CHANCE = {

@@ -17,6 +17,8 @@ from . import clusters
 from .clusters import Cluster
 from .process import Requorum
 
+pytestmark = pytest.mark.etcd
+
 OWN = (".requorum", "lost+found")
 Prints = list[wreck.Fingerprint]
 
@@ -74,6 +76,7 @@ def test_a_data_dir_that_is_a_symlink(requorum: Requorum, one: Cluster) -> None:
     assert one.data.is_symlink()
 
 
+@pytest.mark.root
 def test_a_data_dir_that_is_a_mount_root(requorum: Requorum, one: Cluster) -> None:
     """Its children are set aside into a folder inside it; ``lost+found`` stays where it is."""
     clusters.spoil_log(one.first)
@@ -97,6 +100,7 @@ def test_a_wal_dir_of_its_own(requorum: Requorum, one: Cluster) -> None:
     _there_and_back(requorum, one, [one.data, wal_dir], aside)
 
 
+@pytest.mark.root
 def test_a_wal_dir_that_is_a_mount_root(requorum: Requorum, one: Cluster) -> None:
     """The log stays on its own disk."""
     clusters.spoil_log(one.first)
@@ -128,6 +132,7 @@ def test_a_wal_dir_inside_the_data_dir(requorum: Requorum, one: Cluster) -> None
     assert not list(one.root.glob("**/*.requorum*"))
 
 
+@pytest.mark.root
 @pytest.mark.parametrize("spoil", [True, False], ids=["rebuild", "start as is"])
 def test_a_log_on_a_disk_of_its_own(requorum: Requorum, one: Cluster, spoil: bool) -> None:
     """A disk mounted at member/wal keeps its mount: else the next boot would mount the old log over the new data."""
@@ -206,6 +211,7 @@ def _whole(one: Cluster) -> dict[str, object]:
     return {path: seen for path, seen in wreck.fingerprint(one.root).items() if not any(name in path for name in kept)}
 
 
+@pytest.mark.root
 @pytest.mark.slow
 @pytest.mark.parametrize("kind", ["rebuild", "start as is"])
 @pytest.mark.parametrize("layout", LAYOUTS)

@@ -76,6 +76,8 @@ def _sleeping(seconds: str) -> list[str]:
     ]
 
 
+@pytest.mark.etcd
+@pytest.mark.slow
 def test_programs_that_hang(requorum: Requorum, one: Cluster, tmp_path: Path) -> None:
     """A program that does not end is ended, with what it had started: before the run with 1, at the fence with 7."""
     dumb = _programs(tmp_path / "dumb", **dict.fromkeys(NAMES, "#!/bin/sh\nsleep 61.23\n"))

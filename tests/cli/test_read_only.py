@@ -15,6 +15,8 @@ from . import clusters
 from .clusters import Cluster
 from .process import Requorum
 
+pytestmark = [pytest.mark.root, pytest.mark.etcd]
+
 
 def _read_only(folder: Path) -> None:
     """Let a folder be read-only, as a file system is that the kernel does not trust any more."""

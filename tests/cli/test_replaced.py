@@ -12,6 +12,8 @@ from . import clusters
 from .clusters import Cluster
 from .process import Requorum
 
+pytestmark = pytest.mark.etcd
+
 
 def test_members_that_differ(requorum: Requorum, three: Cluster) -> None:
     """A member that ran on holds something else in the end, as etcd 3.5.1 may after a crash: no resume can mend that. The run is

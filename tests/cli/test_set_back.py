@@ -20,6 +20,8 @@ from tests.limits import patient
 from .clusters import Cluster
 from .process import Requorum, wait_until
 
+pytestmark = pytest.mark.etcd
+
 LOST = 40
 
 

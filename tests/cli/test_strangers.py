@@ -51,6 +51,7 @@ def _has_log(data_dir: Path) -> bool:
     return bool(log.cluster_id and log.hard_state and (data_dir / "member" / "snap" / "db").exists())
 
 
+@pytest.mark.etcd
 def test_an_impostor(requorum: Requorum, three: Cluster) -> None:
     """A wiped member that formed a cluster of its own is not counted: the other two start, it stays fenced."""
     member = clusters.lowest(three)
@@ -73,6 +74,7 @@ def test_an_impostor(requorum: Requorum, three: Cluster) -> None:
         gateway.close()
 
 
+@pytest.mark.etcd
 def test_a_foreign_cluster_id(requorum: Requorum, three: Cluster) -> None:
     """A disk of another cluster of three is not counted either."""
     _bootstrap(three, initial_cluster_token="another")
@@ -81,6 +83,7 @@ def test_a_foreign_cluster_id(requorum: Requorum, three: Cluster) -> None:
         assert "m3: not counted: its log belongs to another cluster" in output
 
 
+@pytest.mark.etcd
 def test_disks_of_different_clusters(requorum: Requorum, three: Cluster, tmp_path: Path) -> None:
     """Where none is in the majority nothing is decided, and rebuild refuses."""
     _bootstrap(three, initial_cluster_token="another")
@@ -173,6 +176,7 @@ def test_a_log_that_is_gone(requorum: Requorum, one: Cluster) -> None:
     assert "rebuild from m1: bare db" in output
 
 
+@pytest.mark.etcd
 def test_a_member_started_after_its_log_was_gone(requorum: Requorum, one: Cluster) -> None:
     """etcd makes a new log under the old db and swallows what is written then: seen, and not started again. What the old
     log held behind the db is lost, and no file tells how much."""
@@ -208,6 +212,7 @@ def with_users(request: pytest.FixtureRequest, one: Cluster) -> Cluster:
     return one
 
 
+@pytest.mark.etcd
 def test_users_and_roles(requorum: Requorum, with_users: Cluster, tmp_path: Path) -> None:
     """With authentication in force nothing could be proven: refused before anything is begun, and said why. A snapshot is made
     all the same, with the users in it, for who restores it by hand."""
@@ -237,6 +242,7 @@ def test_members_that_were_not_surveyed(requorum: Requorum, three: Cluster) -> N
     assert three.disks() == before
 
 
+@pytest.mark.etcd
 def test_a_powered_off_member_that_answers(requorum: Requorum, three: Cluster) -> None:
     """A client or peer port that answers overrides --powered-off."""
     three.inventory.write_text(three.inventory.read_text().split("  m2:")[0])

@@ -13,6 +13,8 @@ from requorum.rehearsal import wreck
 from .process import Requorum
 from .test_begun_before import NAMES, YES, Left
 
+pytestmark = [pytest.mark.versions, pytest.mark.etcd]
+
 
 @pytest.fixture
 def left(tmp_path: Path) -> Iterator[Left]:

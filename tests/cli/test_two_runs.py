@@ -11,6 +11,7 @@ from .clusters import Cluster
 from .process import Requorum
 
 
+@pytest.mark.etcd
 @pytest.mark.parametrize("members", ["one", "three"])
 def test_two_runs_at_once(requorum: Requorum, members: str, request: pytest.FixtureRequest) -> None:
     """Of two recoveries started in the same instant exactly one proceeds; the other ends with 8 and names it."""
@@ -39,6 +40,7 @@ def test_a_run_that_was_refused_by_a_lock_can_be_cleaned_up(requorum: Requorum, 
     assert "stopped or running" not in requorum("runs", code=0).out
 
 
+@pytest.mark.etcd
 def test_a_plan_whose_disks_were_written_to(requorum: Requorum, one: Cluster) -> None:
     """After another write the saved plan's source is another: refused, nothing is begun."""
     saved = requorum.state / "plan.json"
@@ -67,6 +69,7 @@ def _refused(requorum: Requorum, cluster: Cluster, saved: Path) -> None:
     assert not (requorum.state / "runs").exists()
 
 
+@pytest.mark.etcd
 def test_a_plan_that_was_carried_out_already(requorum: Requorum, one: Cluster) -> None:
     """The same plan a second time does not fit the cluster that it brought back."""
     saved = requorum.state / "plan.json"

@@ -11,7 +11,7 @@ from . import clusters
 from .clusters import Cluster
 from .process import Requorum
 
-pytestmark = pytest.mark.timeout(600)
+pytestmark = [pytest.mark.versions, pytest.mark.etcd, pytest.mark.timeout(600)]
 
 
 @pytest.fixture(scope="session")

@@ -27,7 +27,7 @@ from .originals import Originals, fill, serving
 from .process import Requorum
 from .typist import Typist
 
-pytestmark = pytest.mark.timeout(600)
+pytestmark = [pytest.mark.root, pytest.mark.etcd, pytest.mark.timeout(600)]
 
 State = tuple[str, str, int]
 """What a journal had just said, of which kind of step, how often."""
@@ -123,7 +123,7 @@ def _copy(source: Path, target: Path) -> None:
 
 
 @pytest.fixture(scope="module")
-def stages(crashed_three: Cluster, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Callable[[str], Stage]]:
+def stages(startable_three: Cluster, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Callable[[str], Stage]]:
     """``stages(kind)``: made once for each kind of run."""
     made: dict[str, Stage] = {}
 
@@ -132,7 +132,7 @@ def stages(crashed_three: Cluster, tmp_path_factory: pytest.TempPathFactory) -> 
         if kind not in made:
             base = tmp_path_factory.mktemp("way-out")
             (base / "live").mkdir()
-            trio = clusters.copy(crashed_three, base / "live" / "trio")
+            trio = clusters.copy(startable_three, base / "live" / "trio")
             if kind == "rebuild":
                 for member in trio.members:
                     clusters.spoil_log(member)

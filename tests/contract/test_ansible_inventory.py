@@ -15,6 +15,8 @@ from hypothesis import strategies as st
 
 from requorum.inventory.ansible import inventory as ansible
 
+pytestmark = pytest.mark.slow
+
 DATA = Path(__file__).parents[1] / "data" / "inventories"
 ALL = sorted(
     path
@@ -73,7 +75,6 @@ def test_written_inventories(path: Path) -> None:
     assert agree(path).hosts
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("path", ALL, ids=lambda path: str(path.relative_to(DATA)))
 def test_what_ansible_says_is_taken_as_it_says_it(path: Path, program: Path) -> None:
     """The JSON of ``ansible-inventory`` loses nothing on its way: every host, every variable, encrypted ones apart."""

@@ -60,6 +60,7 @@ def halve_log(data_dir: Path) -> None:
     os.truncate(record.path, record.offset)
 
 
+@pytest.mark.slow
 @pytest.mark.timeout(900)
 def test_every_bit_of_the_index(disks: Path) -> None:
     """Whichever bit of one member's index flips: its replay comes to the same revision as before, and nothing is lost. One

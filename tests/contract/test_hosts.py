@@ -18,6 +18,8 @@ from requorum.hosts.openssh import Opener
 from requorum.hosts.shell import Shell
 
 pytestmark = pytest.mark.timeout(180)
+SCANS_PROC = pytest.mark.parametrize("host", ["python", pytest.param("shell", marks=pytest.mark.slow)], indirect=True)
+"""The shell fallback starts programs for each process on the machine."""
 
 
 def _open(script: str, words: Sequence[str]) -> openssh.Session:
@@ -105,6 +107,7 @@ def test_write(host: Connection, folder: Path) -> None:
     assert (mode(folder / "b"), sorted(os.listdir(folder))) == (0o600, ["a", "b"])
 
 
+@pytest.mark.root
 def test_write_like(host: Connection, folder: Path) -> None:
     """With owner and mode of another file."""
     (folder / "old").write_bytes(b"x" * 100)
@@ -235,6 +238,7 @@ def _as_often_as_it_goes(write: Callable[[], object]) -> int:
     raise AssertionError("the disk never fills")
 
 
+@pytest.mark.root
 def test_a_line_is_whole_or_is_not_there(host: Connection, folder: Path, small_disk: Path) -> None:
     """On a disk that fills, each line is written whole or not at all, and that is said; what was reserved is nobody else's."""
     journal, line = small_disk / "journal", b"x" * 999 + b"\n"
@@ -250,6 +254,7 @@ def test_a_line_is_whole_or_is_not_there(host: Connection, folder: Path, small_d
         host.call(linefile.reserve, journal, 1 << 20)
 
 
+@pytest.mark.root
 def test_owners(host: Connection, folder: Path) -> None:
     """A tree gets the owner of a folder; who may write where is told by owner and mode."""
     (folder / "old").mkdir()
@@ -324,6 +329,7 @@ def holder(folder: Path) -> Iterator[Callable[..., "subprocess.Popen[bytes]"]]:
         process.stdout.close()
 
 
+@SCANS_PROC
 def test_holders(host: Connection, folder: Path, holder: Callable[..., "subprocess.Popen[bytes]"]) -> None:
     """Who writes to a folder's files is seen, who only reads them is not; an etcd is stopped, and its end waited for."""
     assert host.call(processes.holders_of, [folder]) == ()
@@ -336,6 +342,7 @@ def test_holders(host: Connection, folder: Path, holder: Callable[..., "subproce
     assert child.wait(5) == -signal.SIGTERM
 
 
+@SCANS_PROC
 def test_an_etcd_outlives_its_files(
     host: Connection, folder: Path, holder: Callable[..., "subprocess.Popen[bytes]"]
 ) -> None:
@@ -345,6 +352,7 @@ def test_an_etcd_outlives_its_files(
     assert child.wait(5) == -signal.SIGKILL
 
 
+@SCANS_PROC
 def test_threads(host: Connection, folder: Path, holder: Callable[..., "subprocess.Popen[bytes]"]) -> None:
     """Whether a process on a folder's files was stopped is seen."""
     child = holder("r+b")

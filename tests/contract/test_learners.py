@@ -13,7 +13,7 @@ from requorum.rehearsal import cluster
 from requorum.rehearsal.gateway import Gateway, NoAnswer
 from requorum.survey.voters import voter_sets
 
-pytestmark = pytest.mark.etcd
+pytestmark = [pytest.mark.versions, pytest.mark.etcd]
 
 
 def change(gateway: Gateway, verb: str, body: dict[str, Any]) -> dict[str, Any]:

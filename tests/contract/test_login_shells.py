@@ -15,7 +15,7 @@ SHELLS = {"bash": "bash", "dash": "dash", "fish": "fish", "tcsh": "tcsh", "zsh":
 SECRET = "correct horse"
 ODD = "it's a \\' \\\\ $HOME `x` \"y\" !z %s\n\\n *"
 
-pytestmark = pytest.mark.timeout(300)
+pytestmark = [pytest.mark.root, pytest.mark.timeout(300)]
 
 
 @pytest.fixture(scope="module", autouse=True)

@@ -14,6 +14,8 @@ from requorum.hosts.shell import Shell
 from requorum.rehearsal import wreck
 
 pytestmark = pytest.mark.timeout(180)
+OWNER = (12, 34) if os.geteuid() == 0 else (os.geteuid(), os.getegid())
+"""Only root can give files to another user."""
 
 SEGMENT = "0000000000000000-0000000000000000"
 OWN = ("db", f"{SEGMENT}.snap", "0000000000000abc.snap.db")
@@ -36,7 +38,7 @@ def snap(tmp_path: Path) -> Path:
     made = tmp_path / "it's a $HOME" / "data" / "member" / "snap"
     _lay(made, (*OWN, *OTHERS))
     for path in (made, *made.iterdir()):
-        os.chown(path, 12, 34)
+        os.chown(path, *OWNER)
     made.chmod(0o750)
     return made
 
@@ -71,7 +73,7 @@ def test_moved_and_put_back(host: Connection, snap: Path) -> None:
     assert _left(snap) == sorted(OTHERS)
     assert _left(kept / "member" / "snap") == sorted(OWN)
     made = (kept / "member" / "snap").stat()
-    assert (made.st_uid, made.st_gid, made.st_mode & 0o777) == (12, 34, 0o750)
+    assert (made.st_uid, made.st_gid, made.st_mode & 0o777) == (*OWNER, 0o750)
     host.call(memberfiles.put_in, kept, data, None)
     host.call(memberfiles.put_in, kept, data, None)
     assert wreck.fingerprint(data) == before
@@ -140,6 +142,7 @@ def test_second_names(host: Connection, snap: Path, tmp_path: Path) -> None:
     assert host.call(memberfiles.part_from_others, snap, tmp_path, log=False) == 0
 
 
+@pytest.mark.root
 def test_a_trial(host: Connection, snap: Path, disk: Path) -> None:
     """What a run will do is tried, and leaves nothing: a rename to another file system, a full, a read-only, a locked folder."""
     work = snap.parent.parent.with_name("data.requorum") / "run"
@@ -153,19 +156,19 @@ def test_a_trial(host: Connection, snap: Path, disk: Path) -> None:
     assert (wreck.fingerprint(snap), os.listdir(work.parent), os.listdir(disk)) == (before, [], [])
 
 
+@pytest.mark.root
 def test_locked_files(host: Connection, snap: Path) -> None:
     """``chattr +i`` is seen, whoever asks; what is missing is not locked."""
     paths = [snap / "none", snap, snap / "db"]
     assert host.call(memberfiles.locked, paths) == ""
-    done = subprocess.run(["chattr", "+i", snap / "db"], check=False, timeout=10, capture_output=True, text=True)
-    if "not supported" in done.stderr:
-        pytest.skip("the file system of the temporary folder knows no such flag")
+    subprocess.run(["chattr", "+i", snap / "db"], check=True, timeout=10)
     try:
         assert host.call(memberfiles.locked, paths) == str(snap / "db")
     finally:
         subprocess.run(["chattr", "-i", snap / "db"], check=True, timeout=10)
 
 
+@pytest.mark.root
 def test_a_bind_mount_is_another_file_system(host: Connection, snap: Path) -> None:
     """Though it has the same device number, nothing can be renamed into it."""
     subprocess.run(["mount", "--bind", snap, snap], check=True, timeout=10)

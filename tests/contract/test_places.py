@@ -59,6 +59,7 @@ def _link(root: Path, part: str, target: str) -> None:
     (root / "data" / part).symlink_to(root / target)
 
 
+@pytest.mark.root
 def test_the_usual_place(host: Connection, root: Path) -> None:
     """What a run keeps lies beside the data dir, the log with the rest."""
     place = _place(host, root)
@@ -71,6 +72,7 @@ def test_the_usual_place(host: Connection, root: Path) -> None:
     assert 20000 <= place.used <= 40000
 
 
+@pytest.mark.root
 @pytest.mark.parametrize(
     ("part", "target", "snap_work", "wal_work", "apart"),
     [
@@ -94,6 +96,7 @@ def test_links(
     assert place.used >= 20000
 
 
+@pytest.mark.root
 def test_bind_mounts(host: Connection, root: Path) -> None:
     """Nothing can be renamed out of one, though it is on the same device: what is set aside stays within."""
     for part in ("data", "data/member/wal"):
@@ -117,6 +120,7 @@ def _read_only(root: Path) -> None:
     _mount("-o", "remount,bind,ro", root / "data")
 
 
+@pytest.mark.root
 @pytest.mark.parametrize(
     ("spoil", "said", "remedy"),
     [
@@ -134,6 +138,7 @@ def test_obstacles(host: Connection, root: Path, spoil: Callable[[Path], None], 
     assert place.read_only is (spoil is _read_only)
 
 
+@pytest.mark.root
 @pytest.mark.parametrize("spoil", [_db_is_a_link, _read_only])
 def test_what_is_to_be_typed_works(host: Connection, root: Path, spoil: Callable[[Path], None]) -> None:
     """As it stands."""
@@ -144,15 +149,13 @@ def test_what_is_to_be_typed_works(host: Connection, root: Path, spoil: Callable
     assert _place(host, root).obstacle == ""
 
 
+@pytest.mark.root
 def test_a_file_that_may_not_be_changed(root: Path) -> None:
     """``chattr +i`` protects a db from us, too, until it is taken away; on what is not etcd's it does not matter."""
     (root / "data" / "etcd.yaml").write_text("name: m1\n")
     for name, named in (("etcd.yaml", False), ("member/snap/db", True), ("member/wal", True)):
         path = root / "data" / name
-        done = subprocess.run(["chattr", "+i", path], check=False, timeout=10, capture_output=True, text=True)
-        if "not supported" in done.stderr:
-            pytest.skip("the file system of the temporary folder knows no such flag")
-        assert done.returncode == 0, done.stderr
+        subprocess.run(["chattr", "+i", path], check=True, timeout=10)
         try:
             assert ("chattr" in _place(Here(), root).remedy) is named
         finally:

@@ -233,6 +233,7 @@ def _difference(member: Member, folder: Path, answer: dict[str, object]) -> str:
     return ""
 
 
+@pytest.mark.versions
 @pytest.mark.timeout(1800)
 def test_random_histories_read_alike(tmp_path: Path, pytestconfig: pytest.Config) -> None:
     """Identity, hard state and every entry are what etcd's reader of each version says, and no damage is seen. The log

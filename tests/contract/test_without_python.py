@@ -52,6 +52,7 @@ def test_a_history_that_was_rewritten(disks: Path, bare: tuple[str, ...]) -> Non
     assert (fork.index, fork.groups) == (index, (("m1", "m3"), ("m2",)))
 
 
+@pytest.mark.slow
 def test_a_log_that_etcd_has_cut(disks: Path) -> None:
     """The copy that etcd kept of a segment before it cut it is read, and its entries can be had, over plain shell as well."""
     (segment,) = (disks / "m2/data/member/wal").glob("*.wal")

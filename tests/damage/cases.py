@@ -9,9 +9,10 @@ etcd; and every write that a client saw acknowledged looked for afterwards. What
 """
 
 import base64
-import fcntl
+import errno
 import os
 import shutil
+import socket
 import subprocess
 import time
 from collections.abc import Mapping, Sequence
@@ -37,6 +38,8 @@ from requorum.verdict.values import Source, Verdict
 from requorum.workbench import bench
 from requorum.workbench.bench import Part, Recipe
 from requorum.workbench.recipes import recipe_of
+from tests.cli.process import wait_until
+from tests.fixtures.killing import kill_with_lagging_dbs
 
 SILENT = {"last sector zeroed", "last WAL gone", "length zeroed", "last WAL halved"}
 """What may look like a log that simply ends there: a disk that did not keep what it had fsynced."""
@@ -103,14 +106,18 @@ def kill(
     learner: bool = False,
     replaced: bool = False,
     with_past: bool = False,
+    lagging: bool = False,
+    pause: float = 0.0,
+    ports: Sequence[int] = (),
 ) -> Killed:
     """Start a cluster, load it, let happen what is asked for, and kill it.
 
     ``with_past``: copies of the disks and a snapshot are kept from the middle of the load; ``replaced``: one more member
-    joins, and the first is removed.
+    joins, and the first is removed; ``lagging``: every db lacks some acknowledged writes; ``pause``: seconds between the
+    requests of one writer.
     """
     later = 1 if learner or replaced else 0
-    found = cluster.lay_out(root, members + later, etcd_dir, f"damage-{seed}", later=later)
+    found = cluster.lay_out(root, members + later, etcd_dir, f"damage-{seed}", later=later, ports=ports)
     for member in found:
         with member.config.open("a") as config:
             # In nanoseconds: every db lags its log, on a slow machine too.
@@ -125,7 +132,7 @@ def kill(
         seed,
         value_bytes=700,
         patience=5000 if with_past else 200,
-        pause=0.05 if with_past else 0.0,  # each of its many cases reads the logs several times
+        pause=0.05 if with_past else pause,  # each of its many cases reads the logs several times
     )
     saved: list[Path] = []
     try:
@@ -141,9 +148,12 @@ def kill(
                 _keep(member.data_dir, root / "earlier" / member.name)
             running = cluster.start(found[:members], etcd_dir)
         for _ in range(wal_files - 1):
-            pause, load.pause = load.pause, 0.05  # or thousands of writes come in between, which every case has to read
+            before, load.pause = (
+                load.pause,
+                0.05,
+            )  # or thousands of writes come in between, which every case has to read
             _fill_wal_file(found[0])
-            load.pause = pause
+            load.pause = before
             load.wait_for(load.acknowledged + writes // 2, LOAD_SECONDS)
         for _ in range(leaders):
             events.restart_leader(found[:members], running, etcd_dir)
@@ -161,12 +171,15 @@ def kill(
         if cut_off:
             events.cut_leader_off(found[:members], running)
             load.wait_for(load.acknowledged + 60, LOAD_SECONDS)
-        cluster.kill_at_once(running)
+        if lagging:
+            kill_with_lagging_dbs(running, found, load, filled=writes * 3 // 4)
+        else:
+            cluster.kill_at_once(running)
     finally:
         load.stop()
         cluster.end_all_below(root)
     for member in found:
-        _trim(member.data_dir)
+        trim(member.data_dir)
     return Killed(
         root,
         etcd_dir,
@@ -193,7 +206,7 @@ def _save(member: Member, etcd_dir: Path, target: Path) -> Path:
 def _keep(data_dir: Path, target: Path) -> None:
     target.parent.mkdir(parents=True, exist_ok=True)
     subprocess.run(["cp", "-a", "--sparse=always", data_dir, target], check=True, timeout=120)
-    _trim(target)
+    trim(target)
 
 
 def remove(speaker: Member, member: Member) -> None:
@@ -220,7 +233,7 @@ def remove(speaker: Member, member: Member) -> None:
 
 def _fill_wal_file(member: Member) -> None:
     """Have a new WAL file begun: by transactions whose guards fail, which lie in the log and leave nothing in the db."""
-    value = base64.b64encode(Random(1).randbytes(PADDING)).decode()
+    value = base64.b64encode(Random(1).randbytes(1000) * (PADDING // 1000)).decode()
     nowhere = base64.b64encode(b"/padding").decode()
     guarded = {
         "compare": [{"key": nowhere, "target": "VERSION", "result": "EQUAL", "version": "1"}],
@@ -242,7 +255,7 @@ def _compact(member: Member) -> None:
         gateway.close()
 
 
-def _trim(data_dir: Path) -> None:
+def trim(data_dir: Path) -> None:
     """Drop the zeroes that etcd preallocates, so that copies are cheap; a log ends in some all the same."""
     for spare in data_dir.glob("member/wal/*.tmp"):
         spare.unlink()
@@ -400,9 +413,20 @@ def _start(
             name=member.name, folder=root / member.name, peer_url=member.peer_url, client_url=member.client_url
         )
         copies[member.name].config.write_text(config)
-    with (killed.root / "addresses").open("w") as lock:
-        fcntl.flock(lock, fcntl.LOCK_EX)  # other tests start the same members, under the same addresses
+    with socket.socket(socket.AF_UNIX) as lock:
+        wait_until(lambda: _lock_addresses(lock, killed), "no other test runs these members", 120)
         return _run(killed, copies, starting, first, root)
+
+
+def _lock_addresses(lock: socket.socket, killed: Killed) -> bool:
+    """Try to claim the cluster's addresses. They are recorded in the disks, so all copies on a machine share them."""
+    try:
+        lock.bind(f"\0requorum-test-{killed.members[0].peer_url}")
+    except OSError as err:
+        if err.errno != errno.EADDRINUSE:
+            raise
+        return False
+    return True
 
 
 def _run(

@@ -1,56 +1,39 @@
-"""Clusters of each version, killed once for all tests of a run, whichever worker asks first."""
+"""Killed clusters of each etcd version, unpacked or generated once for each test process."""
 
-import fcntl
-import os
-import pickle
+import functools
 from collections.abc import Callable
 from pathlib import Path
 
 import pytest
 
 from lab import etcds
-from requorum.etcdfiles.wal import waldir
-from requorum.rehearsal import damage
 from tests.damage import cases
+from tests.fixtures import archive, store
+
+
+@pytest.fixture(scope="session")
+def stored(tmp_path_factory: pytest.TempPathFactory) -> Callable[[str, str], cases.Killed]:
+    """``stored(minor, kind)``: the stored disks of a minor version, without etcd's binaries. To be read only."""
+
+    @functools.cache
+    def unpack(minor: str, kind: str) -> cases.Killed:
+        root = tmp_path_factory.mktemp(f"stored-{kind}-{minor}-")
+        return archive.unpack(store.path_of(kind, minor), root, Path("/nonexistent"))
+
+    return unpack
 
 
 @pytest.fixture(scope="session")
 def killed(tmp_path_factory: pytest.TempPathFactory) -> Callable[[str, str], cases.Killed]:
-    """``killed(version, kind)``: a cluster of that version. ``one``: one member, ``long``: one with several WAL files,
-    ``three``: three members, leaders changed, the last one cut off."""
-    base = tmp_path_factory.getbasetemp()
-    shared = base.parent if "PYTEST_XDIST_WORKER" in os.environ else base
-    read: dict[str, cases.Killed] = {}
+    """``killed(version, kind)``: a cluster that exactly this etcd release wrote, with its binaries. To be read only.
 
+    The kinds are those of :mod:`tests.fixtures.recipes`. An empty version stands for the tests' default etcd.
+    """
+
+    @functools.cache
     def make(version: str, kind: str) -> cases.Killed:
-        name = f"killed-{kind}-{version}"
-        told = shared / f"{name}.pickle"
-        with (shared / f"{name}.lock").open("w") as lock:
-            fcntl.flock(lock, fcntl.LOCK_EX)
-            if not told.exists():
-                told.write_bytes(pickle.dumps(_make(shared / name, etcds.folder_of(version), kind)))
-        if name not in read:
-            read[name] = pickle.loads(told.read_bytes())
-        return read[name]
+        root = tmp_path_factory.mktemp(f"killed-{kind}-{version}-")
+        supply = store.obtain if version in ("", *store.VERSIONS.values()) else store.generate
+        return supply(kind, root, etcds.folder_of(version) if version else etcds.for_tests())
 
     return make
-
-
-def _make(root: Path, folder: Path, kind: str) -> cases.Killed:
-    root.mkdir()
-    if kind == "long":
-        return cases.kill(root, folder, 5, members=1, wal_files=3)
-    if kind == "one":
-        return _with_a_tail(root, folder)
-    return cases.kill(root, folder, 7, leaders=1, cut_off=True, writes=700)
-
-
-def _with_a_tail(root: Path, folder: Path) -> cases.Killed:
-    """One member whose log goes on behind its db: now and then the kill comes just after the db was committed."""
-    for attempt in range(10):
-        (root / str(attempt)).mkdir()
-        one = cases.kill(root / str(attempt), folder, 6, members=1, compact=True)
-        data_dir = one.members[0].data_dir
-        if waldir.read_log(str(data_dir / "member/wal")).last[1] >= damage.consistent_index(data_dir) + 10:
-            return one
-    raise AssertionError("the db never lagged its log")

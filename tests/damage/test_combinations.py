@@ -13,12 +13,15 @@ from lab import etcds
 from requorum.rehearsal import damage
 from tests.damage import cases
 
+pytestmark = pytest.mark.etcd
+
 EXAMPLES = 12
 """For each version: more than 60 in all."""
 ONE = st.sampled_from([*damage.ALL]).map(lambda name: (name,))
 TWO = st.tuples(st.sampled_from([*damage.LOG]), st.sampled_from([*damage.DB]))
 
 
+@pytest.mark.versions
 @pytest.mark.slow
 @pytest.mark.parametrize("version", etcds.VERSIONS)
 def test_three_members(killed: Callable[[str, str], cases.Killed], version: str) -> None:
@@ -41,7 +44,7 @@ def test_three_members(killed: Callable[[str, str], cases.Killed], version: str)
 
 def test_a_value_that_differs_is_outvoted(killed: Callable[[str, str], cases.Killed], tmp_path: Path) -> None:
     """Two members of three hold the same: the third is named, and nothing is built on its db."""
-    ended = cases.play(killed(etcds.NEWEST, "three"), {"m2": ["value flipped"]}, Random(1), tmp_path)
+    ended = cases.play(killed("", "three"), {"m2": ["value flipped"]}, Random(1), tmp_path)
     assert not ended.wrong
     assert any(finding.subject == "m2" and "outvoted" in finding.text for finding in ended.verdict.findings)
 
@@ -49,7 +52,7 @@ def test_a_value_that_differs_is_outvoted(killed: Callable[[str, str], cases.Kil
 def test_a_tie_is_settled_by_the_log(killed: Callable[[str, str], cases.Killed], tmp_path: Path) -> None:
     """Of two that differ, the one whose log made what it holds is right."""
     wanted = {"m1": ["disk gone"], "m2": ["value flipped"]}
-    ended = cases.play(killed(etcds.NEWEST, "three"), wanted, Random(1), tmp_path)
+    ended = cases.play(killed("", "three"), wanted, Random(1), tmp_path)
     assert not ended.wrong
     assert ended.verdict.kind == "rebuild"
     assert ended.verdict.sources[0].member == "m3"
@@ -58,7 +61,7 @@ def test_a_tie_is_settled_by_the_log(killed: Callable[[str, str], cases.Killed],
 def test_a_tie_is_the_operators_call(killed: Callable[[str, str], cases.Killed], tmp_path: Path) -> None:
     """Of two that differ nobody can tell which is right, once their logs are gone."""
     wanted = {"m1": ["disk gone"], "m2": ["value flipped", "all WAL gone"], "m3": ["all WAL gone"]}
-    ended = cases.play(killed(etcds.NEWEST, "three"), wanted, Random(1), tmp_path)
+    ended = cases.play(killed("", "three"), wanted, Random(1), tmp_path)
     assert not ended.wrong
     assert ended.verdict.kind == "undecided"
     assert ended.verdict.tie

@@ -10,21 +10,21 @@ from random import Random
 
 import pytest
 
-from lab import etcds
 from requorum.rehearsal import audit
 from tests.cli import originals
 from tests.cli.process import wait_until
 from tests.cli.typist import Typist, by_hand, commands
 from tests.damage import cases, faults, scene
 from tests.damage.scene import Scene
+from tests.fixtures import store
 
-pytestmark = [pytest.mark.timeout(600), pytest.mark.slow]
+pytestmark = [pytest.mark.versions, pytest.mark.root, pytest.mark.etcd, pytest.mark.timeout(600), pytest.mark.slow]
 
 
 @pytest.fixture(scope="module")
 def killed(tmp_path_factory: pytest.TempPathFactory) -> cases.Killed:
     """A cluster of three, to be copied only."""
-    return faults.cluster_of("gone", tmp_path_factory.mktemp("gone") / "killed", (etcds.NEWEST,))
+    return faults.cluster_of("gone", tmp_path_factory.mktemp("gone") / "killed", (store.VERSIONS["3.5"],))
 
 
 @pytest.fixture

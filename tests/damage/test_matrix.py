@@ -72,6 +72,8 @@ def test_every_way_is_in_the_matrix() -> None:
     assert {*ROWS, *LONG, *UNSEEN, "disk gone"} == {*damage.ALL}
 
 
+@pytest.mark.etcd
+@pytest.mark.versions
 @pytest.mark.slow
 @pytest.mark.parametrize("version", etcds.VERSIONS)
 @pytest.mark.parametrize("row", ROWS)
@@ -80,6 +82,8 @@ def test_one_member(killed: Callable[[str, str], cases.Killed], version: str, ro
     _hold(cases.play(killed(version, "one"), {"m1": [row]}, Random(1), tmp_path), version, *ROWS[row])
 
 
+@pytest.mark.etcd
+@pytest.mark.versions
 @pytest.mark.slow
 @pytest.mark.parametrize("version", etcds.VERSIONS)
 def test_one_member_with_several_wal_files(

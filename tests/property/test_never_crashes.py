@@ -17,6 +17,7 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
+from lab import etcds
 from requorum.etcdfiles import checksum, datadir, messages, protowire
 from requorum.etcdfiles.bolt import bbolt
 from requorum.etcdfiles.bolt.bbolt import BadPage, Bolt
@@ -27,9 +28,8 @@ from requorum.etcdfiles.protowire import WireError
 from requorum.etcdfiles.raft import snapfile
 from requorum.etcdfiles.replay import requests, simulate
 from requorum.etcdfiles.wal import scan, waldir
-from requorum.rehearsal import cluster
-from requorum.rehearsal.gateway import Gateway, b64
 from requorum.survey import written
+from tests.fixtures import store
 
 pytestmark = pytest.mark.timeout(60)
 many = settings(deadline=None, max_examples=150, suppress_health_check=[HealthCheck.data_too_large])
@@ -48,40 +48,13 @@ class Small:
 
 
 @pytest.fixture(scope="module")
-def small(etcd_dir: Path, tmp_path_factory: pytest.TempPathFactory) -> Small:
-    """One member with keys, deletes, leases, an alarm, users, and so few entries a snapshot that it has a .snap."""
-    root = tmp_path_factory.mktemp("small")
-    (member,) = cluster.lay_out(root, 1, etcd_dir, "small")
-    with member.config.open("a") as config:
-        config.write("snapshot-count: 50\n")
-    try:
-        (process,) = cluster.start([member], etcd_dir)
-        gateway = Gateway(member.client_url)
-        lease = gateway.call("/v3/lease/grant", {"TTL": "3600"})["ID"]
-        for n in range(90):
-            body = {
-                "key": b64(f"/k/{n % 70}"),
-                "value": b64("v" * (10 * n % 400)),
-                **({"lease": lease} if n % 9 else {}),
-            }
-            gateway.call("/v3/kv/txn", {"success": [{"request_put": body}]})
-        gateway.call("/v3/kv/deleterange", {"key": b64("/k/1"), "range_end": b64("/k/3")})
-        gateway.call("/v3/kv/compaction", {"revision": "40", "physical": True})
-        gateway.call("/v3/maintenance/defragment", {})
-        gateway.call("/v3/auth/role/add", {"name": "r"})
-        (said,) = gateway.call("/v3/cluster/member/list", {})["members"]
-        gateway.call("/v3/maintenance/alarm", {"action": "ACTIVATE", "memberID": said["ID"], "alarm": "NOSPACE"})
-        gateway.close()
-        process.terminate()
-        process.wait(30)
-    finally:
-        cluster.end_all_below(root)
+def small(tmp_path_factory: pytest.TempPathFactory) -> Small:
+    """One member with keys, deletes, leases, an alarm, a role and a .snap file."""
+    (member,) = store.obtain("small", tmp_path_factory.mktemp("small"), etcds.for_tests()).members
     folder = member.data_dir / "member"
     db = (folder / "snap/db").read_bytes()
     log = max((folder / "wal").glob("*.wal")).read_bytes()
     snap = max((folder / "snap").glob("*.snap")).read_bytes()
-    with Bolt(str(folder / "snap/db")) as bolt:
-        db = db[: bolt.meta.size]
     return Small(db, log.rstrip(b"\0") + bytes(4096), snap)
 
 

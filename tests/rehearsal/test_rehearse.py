@@ -90,14 +90,13 @@ def temp(tmp_path: Path) -> Path:
 @pytest.mark.slow
 @pytest.mark.parametrize("scenario", SCENARIOS, ids=lambda scenario: scenario.name)
 def test_three_members(scenario: Scenario, etcd_dir: Path, temp: Path) -> None:
-    """Each scenario, on three members of the newest etcd that is claimed."""
+    """Each scenario, on three members of the tests' default etcd."""
     report = rehearse("--scenario", scenario.name, etcd_dir=etcd_dir, temp=temp)
     passed(report["scenarios"][0], scenario)
 
 
 @pytest.mark.slow
 @pytest.mark.timeout(1200)
-@pytest.mark.slow
 def test_one_member(etcd_dir: Path, temp: Path) -> None:
     """A cluster of one is first class: every scenario that needs no other member, in one go."""
     report = rehearse("--all", "--members", "1", etcd_dir=etcd_dir, temp=temp)
@@ -107,15 +106,19 @@ def test_one_member(etcd_dir: Path, temp: Path) -> None:
         passed(result, scenario)
 
 
+@pytest.mark.etcd
+@pytest.mark.versions
 @pytest.mark.slow
-@pytest.mark.parametrize("version", [version for version in etcds.VERSIONS if version != etcds.NEWEST])
+@pytest.mark.parametrize("version", etcds.VERSIONS)
 def test_every_version(version: str, temp: Path) -> None:
-    """What is rehearsed where nothing is named, on each other version: 3.4 is recovered through a 3.5 etcdutl."""
+    """What is rehearsed where nothing is named, on each version: 3.4 is recovered through a 3.5 etcdutl."""
     report = rehearse(etcd_dir=etcds.folder_of(version), temp=temp)
     assert report["etcd"] == version
     passed(report["scenarios"][0], next(scenario for scenario in SCENARIOS if scenario.name == DEFAULT))
 
 
+@pytest.mark.etcd
+@pytest.mark.versions
 @pytest.mark.slow
 def test_a_fresh_machine(temp: Path) -> None:
     """Without any etcd on the machine, the one that PyPI has is rehearsed on: several scenarios in one go, among them one

@@ -81,9 +81,14 @@ def _release_ports() -> None:
         _RESERVED.pop().close()
 
 
-def lay_out(root: Path, members: int, etcd_dir: Path, name: str, *, later: int = 0) -> list[Member]:
-    """Write each member's config file and the cluster's inventory. The last ``later`` ones join when the others run."""
-    ports = free_ports(2 * members)
+def lay_out(
+    root: Path, members: int, etcd_dir: Path, name: str, *, later: int = 0, ports: Sequence[int] = ()
+) -> list[Member]:
+    """Write each member's config file and the cluster's inventory. The last ``later`` ones join when the others run.
+
+    ``ports`` holds a peer port and a client port for each member; by default free ones are chosen.
+    """
+    ports = ports or free_ports(2 * members)
     found = [
         Member(
             name=f"m{n + 1}",

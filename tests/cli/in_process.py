@@ -1,0 +1,34 @@
+"""Run requorum's entry point inside the test process, which saves the start of an interpreter."""
+
+import contextlib
+import io
+import os
+import sys
+from collections.abc import Mapping, Sequence
+from pathlib import Path
+
+import pytest
+
+from requorum.cli.main import main
+
+STICKY_OPTIONS = {"-v", "--verbose", "--log-json"}
+"""These configure logging for the rest of the process, so a command with one of them needs a process of its own."""
+
+
+def run(words: Sequence[str], env: Mapping[str, str], cwd: Path) -> tuple[int, str, str]:
+    """Return a command's exit code, standard output and standard error. Its standard input is empty."""
+    out, err = io.StringIO(), io.StringIO()
+    with (
+        pytest.MonkeyPatch.context() as patch,
+        open(os.devnull) as nothing,
+        contextlib.redirect_stdout(out),
+        contextlib.redirect_stderr(err),
+    ):
+        for name in [name for name in env if env[name] != os.environ.get(name)]:
+            patch.setenv(name, env[name])
+        patch.chdir(cwd)
+        patch.setattr(sys, "argv", ["requorum", *words])
+        patch.setattr(sys, "stdin", nothing)
+        with pytest.raises(SystemExit) as exited:
+            main()
+    return exited.value.code, out.getvalue(), err.getvalue()
