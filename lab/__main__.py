@@ -100,7 +100,7 @@ def prepare(everything: bool) -> None:
     if os.geteuid() == 0:
         for wanted in labs:
             Lab.prepare(wanted.checked())
-        rootfs.install_programs({"groff": "groff-base", "umoci": "umoci", "fish": "fish", "zsh": "zsh"})
+        rootfs.install_programs(rootfs.FOR_TESTS)
     promtool.fetched()
     if everything:
         for minor in walreaders.MODULES:

@@ -24,6 +24,9 @@ NEEDED = {
 }
 """Programs that the lab runs on this machine, and the Debian package that has each."""
 
+FOR_TESTS = {"groff": "groff-base", "umoci": "umoci", "fish": "fish", "zsh": "zsh"}
+"""The same for programs that only tests run."""
+
 RELEASE = "bookworm"
 PACKAGES = (
     *("systemd", "systemd-sysv", "dbus", "openssh-server", "python3", "iproute2", "procps"),

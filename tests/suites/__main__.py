@@ -10,7 +10,7 @@ from pathlib import Path
 
 import click
 
-from lab import etcds
+from lab import etcds, rootfs
 from lab.programs import LabError
 from requorum.errors import RequorumError
 from tests.suites.selection import INTEGRATION, QUICK, SOAK
@@ -119,6 +119,8 @@ def soak(minutes: float | None, jobs: int, only_list: bool, pattern: str) -> Non
         code = run([*PYTEST, "--suite", SOAK, "--collect-only", "-qqq", *words])
     else:
         click.echo(f"seed {seed}")
+        if os.geteuid() == 0:
+            rootfs.install_programs(rootfs.NEEDED | rootfs.FOR_TESTS)
         use_etcd(etcds.for_tests())
         code = run([*PYTEST, *suite(SOAK, jobs), *words])
     if code == NO_TESTS:

@@ -20,7 +20,10 @@ def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption("--minutes", type=float, default=math.inf, help="with --suite soak: start no test after this time")
 
 
+@pytest.hookimpl(tryfirst=True)
 def pytest_configure(config: pytest.Config) -> None:
+    if seed := os.environ.get("REQUORUM_SEED"):
+        config.option.hypothesis_seed = seed
     if config.getoption("--suite") == SOAK:
         config.pluginmanager.register(Soak(config))
 

@@ -20,6 +20,7 @@ ROOT = Path(__file__).parents[2]
         "README.md",
         "docs/disasters/README.md",
         "docs/releasing.md",
+        "docs/testing.md",
     ],
 )
 def test_every_path_leads_somewhere(name: str) -> None:

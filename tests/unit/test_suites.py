@@ -1,0 +1,78 @@
+"""Every test is in one suite, and the soak runs the least recently passed first."""
+
+import os
+import re
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from tests.suites.history import History
+from tests.suites.selection import INTEGRATION, QUICK, SOAK, Lists
+
+LISTS = Lists(quick=["a.py::recovery"], integration=["b.py::table[*-up]", "c.py"], reseeded=["drawn"])
+SAMPLE = """
+import pytest
+
+@pytest.mark.slow
+def test_passes(): pass
+
+@pytest.mark.slow
+def test_skips(): pytest.skip("a tool is missing")
+
+def test_quick(): pass
+"""
+
+
+@pytest.mark.parametrize(
+    ("test", "markers", "suites"),
+    [
+        ("a.py::plain", [], {QUICK}),
+        ("a.py::recovery[3]", ["etcd"], {QUICK}),
+        ("a.py::recovery_too", ["etcd"], {SOAK}),
+        ("b.py::table[one-up]", ["root"], {INTEGRATION}),
+        ("b.py::table[one-down]", ["root"], {SOAK}),
+        ("c.py::plain", [], {QUICK}),
+        ("c.py::long", ["slow"], {INTEGRATION}),
+        ("drawn/d.py::property", [], {QUICK, SOAK}),
+    ],
+)
+def test_suite_of_a_test(test, markers, suites):
+    assert LISTS.suites_of(test, markers) == suites
+
+
+def test_a_stale_or_impossible_list_is_reported():
+    tests = {"a.py::recovery": ["etcd"], "b.py::table[one-up]": [], "c.py::x": [], "drawn/d.py::x": []}
+    assert LISTS.faults(tests) == []
+    assert len(LISTS.faults(tests | {"a.py::recovery": ["root"]})) == 1
+    del tests["c.py::x"]
+    assert [fault.split()[0] for fault in LISTS.faults(tests)] == ["c.py"]
+
+
+def test_order_survives_an_interrupted_write(tmp_path):
+    history = History(tmp_path / "history")
+    history.record("f::recent", 30, passed=True)
+    with history.path.open("a") as file:
+        file.write('\n{"test": "f::old", "at')
+    history.record("f::old", 10, passed=True)
+    history.record("f::old", 40, passed=False)
+    history.record("f::broken", 50, passed=False)
+    ordered = History.load(history.path).ordered(["f::recent", "f::old", "f::broken", "f::new"], seed=1)
+    assert ordered == ["f::new", "f::broken", "f::old", "f::recent"]
+
+
+def test_a_soak_fails_on_a_skip_keeps_its_history_and_stops_in_time(tmp_path):
+    (tmp_path / "test_sample.py").write_text(SAMPLE)
+    env = {**os.environ, "PYTHONPATH": str(Path(__file__).parents[2]), "XDG_CACHE_HOME": str(tmp_path)}
+    env["PYTEST_DISABLE_PLUGIN_AUTOLOAD"] = "1"
+
+    def soak(*words):
+        argv = [sys.executable, "-m", "pytest", "-p", "tests.suites.plugin", "--suite", SOAK, "-v", *words]
+        done = subprocess.run(argv, cwd=tmp_path, env=env, capture_output=True, text=True, timeout=120, check=False)
+        return done.returncode, re.findall(r"::test_(\w+) (PASSED|FAILED)", done.stdout)
+
+    assert soak() == (1, [("passes", "PASSED"), ("skips", "FAILED")])
+    assert soak() == (1, [("skips", "FAILED"), ("passes", "PASSED")])
+    assert soak("--matching", "sample*pass") == (0, [("passes", "PASSED")])
+    assert soak("--minutes", "0") == (0, [])
