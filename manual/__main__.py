@@ -5,7 +5,7 @@ from collections.abc import Iterable
 import click
 
 from lab import etcds
-from manual import demo, disasters, errors, pages
+from manual import codes, demo, disasters, errors, pages
 
 PLAYED = ("demo", *disasters.DISASTERS)
 
@@ -14,8 +14,8 @@ PLAYED = ("demo", *disasters.DISASTERS)
 @click.argument("names", nargs=-1, type=click.Choice(["all", *PLAYED]), metavar="[all|demo|DISASTER]...")
 @click.option("--equal", is_flag=True, help="A page that changed alone still says the same as its twin.")
 def main(names: tuple[str, ...], equal: bool) -> None:
-    """Write the pages of the errors, play those that are named, and note that both languages say the same."""
-    _write([*errors.pages(), *disasters.index()])
+    """Write the pages of the errors and the codes, play those that are named, and note that both languages say the same."""
+    _write([*errors.pages(), *disasters.index(), codes.page()])
     for name in PLAYED if "all" in names else names:
         click.echo(f"playing {name}", err=True)
         programs = etcds.folder_of(pages.ETCD)

@@ -75,8 +75,10 @@ def pages() -> Iterator[tuple[str, str]]:
     raised = _raised()
     for error, (name, title, advice) in KINDS.items():
         items = "".join(
-            f"- ``{message} ``\n" + (f"  <br>hint: ``{hint} ``\n" if _tells(hint) else "")
-            for kind, message, hint in raised
+            f"- ``{message} ``\n"
+            + (f"  <br>hint: ``{hint} ``\n" if _tells(hint) else "")
+            + (f"  <br>code: [`{own_code}`](../codes.md#errors)\n" if own_code else "")
+            for kind, message, hint, own_code in raised
             if kind == error.__name__ and (_tells(message) or _tells(hint))
         )
         for language, end in LANGUAGES.items():
@@ -85,8 +87,8 @@ def pages() -> Iterator[tuple[str, str]]:
             yield f"errors/{name}{end}", text
 
 
-def _raised() -> list[tuple[str, str, str]]:
-    """Kind, message and hint of every error that the code makes."""
+def _raised() -> list[tuple[str, str, str, str]]:
+    """Kind, message, hint and code of every error that the code makes."""
     trees = [ast.parse(path.read_text()) for path in sorted(Path(requorum.__file__).parent.rglob("*.py"))]
     nodes = [node for tree in trees for node in ast.walk(tree)]
     kinds = {error.__name__: error.__name__ for error in KINDS} | {"self.fail": errors.UsageError.__name__}
@@ -96,11 +98,15 @@ def _raised() -> list[tuple[str, str, str]]:
     calls = [(kinds.get(ast.unparse(node.func)), node) for node in nodes if isinstance(node, ast.Call) and node.args]
     return sorted(
         {
-            (kind, _text(call.args[0]), next((_text(word.value) for word in call.keywords if word.arg == "hint"), ""))
+            (kind, _text(call.args[0]), _keyword(call, "hint"), _keyword(call, "code").strip("…"))
             for kind, call in calls
             if kind
         }
     )
+
+
+def _keyword(call: ast.Call, name: str) -> str:
+    return next((_text(word.value) for word in call.keywords if word.arg == name), "")
 
 
 def _text(node: ast.expr) -> str:

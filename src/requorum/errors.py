@@ -1,22 +1,26 @@
 """How requorum ends: one class, one exit code, one line of documentation.
 
 A message says what happened and where; ``hint`` what to do about it; ``changed`` what was and was not changed, when
-anything could have been.
+anything could have been. ``code`` is the stable name of the cause, for programs.
 """
 
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import ClassVar
+from typing import ClassVar, Literal
+
+from requorum.error_codes import ErrorCode
 
 
 class RequorumError(Exception):
     """failed, nothing changed"""
 
     exit_code: ClassVar[int] = 1
+    default_code: ClassVar[ErrorCode] = "failed"
 
-    def __init__(self, message: str, *, hint: str = "", changed: str = "") -> None:
+    def __init__(self, message: str, *, hint: str = "", changed: str = "", code: ErrorCode | Literal[""] = "") -> None:
         super().__init__(message)
+        self.code: ErrorCode = code or self.default_code
         self.message = message
         self.hint = hint
         self.changed = changed
@@ -26,18 +30,21 @@ class UsageError(RequorumError):
     """wrong usage: an argument, an option, an inventory or a plan that cannot be read"""
 
     exit_code = 2
+    default_code: ClassVar[ErrorCode] = "usage"
 
 
 class Refused(RequorumError):
     """refused by a safety gate, nothing changed beyond what the message says"""
 
     exit_code = 4
+    default_code: ClassVar[ErrorCode] = "refused"
 
 
 class Unreachable(RequorumError):
     """hosts unreachable, nothing changed"""
 
     exit_code = 5
+    default_code: ClassVar[ErrorCode] = "unreachable"
 
     def __init__(self, message: str, *, hint: str = "", changed: str = "", hosts: Sequence[str] = ()) -> None:
         super().__init__(message, hint=hint, changed=changed)
@@ -48,18 +55,21 @@ class NoSource(RequorumError):
     """no usable source: nothing to rebuild from"""
 
     exit_code = 6
+    default_code: ClassVar[ErrorCode] = "no-source"
 
 
 class StoppedMidway(RequorumError):
     """stopped midway, resumable: the command to type is printed"""
 
     exit_code = 7
+    default_code: ClassVar[ErrorCode] = "stopped-midway"
 
 
 class Locked(RequorumError):
     """locked by another run"""
 
     exit_code = 8
+    default_code: ClassVar[ErrorCode] = "locked"
 
 
 DONE = 0

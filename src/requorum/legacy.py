@@ -53,6 +53,116 @@ _LOG_REFUSAL: Patterns = (
     ("wal-damaged", r" is damaged at byte "),
 )
 
+_WARNING: Patterns = (
+    # In plans. A group is the subject, which must equal the one that the same warning has today.
+    ("loss-unproven", r"^that nothing else was lost is not proven: "),
+    ("divergent-writes-lost", r"^lost: "),
+    ("seen-revision-lost", r"^revision \d+ was served once"),
+    ("source-chosen-undecided", r"^the disks do not tell which of them is right: you chose (.+?), and what only"),
+    ("source-chosen-over-start", r"^you chose to rebuild from (.+?), which comes to revision"),
+    ("source-chosen-over-best", r"^you chose (.+?), which comes to revision"),
+    ("v2-keys-dropped", r" are not carried over: no db holds them$"),
+    ("revision-not-bumped", r"^the revision is not raised with etcd |^etcdutl \S* cannot raise the revision"),
+    ("minor-upgrade", r"^(.+?): etcd \S+ would start on data of "),
+    ("member-stays-fenced", r"^(.+?) stays fenced until it is replaced: "),
+    ("member-off", r"^(.+?) is off: replace it when it is back"),
+    ("member-dropped", r"^(.+?) is off and no member of the rebuilt cluster"),
+    ("member-excluded", r"^(.+?) takes no part \("),
+    ("member-left-out", r"^(.+?) was left out, and (?:votes already|is a member that does not run)"),
+    ("member-removed-only", r"^(.+?) is removed only, and the cluster"),
+    ("member-not-started", r"^(.+?) and its host were not started \("),
+    ("data-not-compared", r"^(.+?): no log ties it to the others any more"),
+    ("initial-cluster-outdated", r"^the other members' configuration still names (.+?) in initial-cluster"),
+    ("control-plane-not-stopped", r"^(.+?): what runs there is not stopped \("),
+    ("nodes-cordoned", r"^the shutdown of .+ cordoned .+: requorum startup uncordons them$"),
+    # In the plans of shutdowns and startups.
+    ("cluster-unhealthy", r"^the cluster is not healthy: "),
+    ("host-not-stopped", r"^what runs on (.+?) is not stopped: |^(.+?) was left out: what runs there was not stopped"),
+    ("member-not-stopped", r"^(.+?) is a member, and was not looked at|^how (.+?) runs is not understood"),
+    ("restart-would-fail", r"^(.+?): it runs, but would not start again"),
+    ("no-space", r"^(.+?) has no room for a snapshot beside"),
+    ("cluster-not-stopped", r"^the cluster (.+?) is on .+ too, and was not seen to be stopped|^not stopped: "),
+    ("cluster-not-started", r"^the cluster (.+?) is on these hosts too, and does not run"),
+    ("certificate-expiring", r"^(.+?): certificate .+ is valid until \S+ only"),
+    ("config-changed", r"^(.+?)'s configuration has changed since its start"),
+    ("member-change-in-progress", r"^a member change is under way"),
+    ("upgrade-in-progress", r"^an upgrade may be under way"),
+    ("rollout-in-progress", r"^a rollout is under way"),
+    ("worker-unreachable", r"^the worker (.+?) cannot be reached"),
+    ("checks-incomplete", r"^not everything was checked: "),
+    ("nodes-not-in-inventory", r"^only the inventory's hosts are switched off"),
+    ("no-kubernetes", r"^--drain and --kubeconfig are for Kubernetes"),
+    ("host-left-out", r"^(.+?) was left out: type requorum startup again"),
+    (
+        "shutdown-record-ignored",
+        r"copy of the power-off certificate is gone$|power-off certificate .+: it does not count$",
+    ),
+    # In the results of steps.
+    ("member-behind", r"^(.+?) is behind: it has applied entry"),
+    ("member-not-serving", r"^members that do not serve: "),
+    ("members-differ", r"^the members differ"),
+    ("members-not-compared", r"^the members were not (?:compared|found to agree): "),
+    ("peer-url-changed", r"^the cluster knows (.+?) under the peer URL|^the others would look for (.+?) at "),
+    ("peer-url-updated", r"^(.+?) did not join while the cluster knew it at"),
+    ("quota-freed", r"^a db had used up its quota|^a NOSPACE alarm came back with the data and was disarmed"),
+    ("alarm-active", r"^alarms stand: |^alarm \S|^a NOSPACE alarm stands|^the NOSPACE alarm could not"),
+    ("client-still-writing", r"^a client wrote until etcd stopped"),
+    ("snapshot-not-saved", r"^no snapshot was put on the hosts"),
+    ("snapshot-not-verified", r"^the snapshot was not read in full on (.+)"),
+    ("nodes-not-cordoned", r"^not every node was cordoned|^no node is cordoned: "),
+    ("nodes-not-drained", r"^(?:no|not every) node was drained|^(.+?) was not drained in time"),
+    ("nodes-not-checked", r"^the nodes were not looked at"),
+    ("node-not-ready", r"^node (.+?) is not back"),
+    ("workloads-not-checked", r"^the workloads were not looked at"),
+    ("pods-not-ready", r"^not all pods are ready"),
+)
+
+_DANGER: Patterns = (
+    # Matched against the text after the subject.
+    ("member-dir-renamed", r"^its data is in .+; etcd looks for "),
+    ("v2-keys", r": they are in no db, so a rebuild or a snapshot does not hold them"),
+    ("open-files-displaced", r"^its etcd \(pid \d+\) runs on files in|^the files of its etcd \(pid \d+\) were deleted"),
+    ("data-moved", r"^its data dir .+ holds no data, but "),
+    ("leftover-ahead", r"\. That is more than its data dir holds\. "),
+    ("run-unfinished", r"^run \S+ of requorum is half done"),
+    ("db-contradicted", r"^its db contradicts what is checked: "),
+    ("divergent-timeline", r" writes in it \(a member started with --force-new-cluster\?"),
+    ("certificate-expired", r"^certificate .+ expired \S+ days ago"),
+    ("certificate-not-yet-valid", r"^certificate .+ is not valid for another"),
+    ("certificate-unreadable", r"^certificate .+: "),
+    ("layout-obstacle", r"^it cannot be recovered as it lies: "),
+    ("db-ahead-of-wal", r"^must not start as it is: .*swallow"),
+    ("disk-io-errors", r"^its disk reports errors"),
+    ("snapshot-other-incarnation", r"^it (?:is|may be) of another life of this cluster"),
+    ("snapshot-ahead", r"^it is \d+ revisions ahead of every disk"),
+    ("snapshot-bad-checksum", r"^its checksum is wrong, although every record can be read"),
+    ("snapshot-damaged", r"^cannot be used: it is damaged"),
+    ("snapshot-other-cluster", r"^refused: it was taken from other members"),
+    ("unresolved-name", r"^from .+, names of its configuration do not resolve"),
+    ("unknown-flag", r" does not know .+ and does not start with it "),
+    ("quota-exceeded", r": etcd raises NOSPACE at the first write"),
+    ("would-bootstrap", r" data: an etcd that is started there founds a new cluster"),
+    ("same-disk", r"^the same files as .+: one disk, which counts once$"),
+    ("copied-disk", r"; it counts once, and must never start twice$"),
+    ("data-diverged", r"^diverged, and outvoted: "),
+    ("shutdown-mismatch", r"^not as the shutdown of .+ left it: "),
+    ("revision-ahead", r"^revision \d+ was served"),
+    ("member-removed", r"^not counted: member \S+ was removed from the cluster"),
+    ("other-cluster", r"^not counted: its log belongs to "),
+    ("lone-member", r"^it is a cluster of one, although "),
+    ("disk-rolled-back", r"^its log is no witness: |^the logs of .+ hold entries of a later term"),
+    ("disk-rolled-back", r"^\S+ knows entry \d+ to be committed, so a majority held it, but .* before it"),
+    ("commit-ahead", r" says that entry \d+ was committed, and the disks end at "),
+    ("db-ahead-of-repair", r"^etcd has cut off the end of "),
+)
+
+_HAZARD: Patterns = (
+    # The names of the dangers whose code is hazardous-setting.
+    ("force-new-cluster", r": etcd would throw all other members out of its membership"),
+    ("unsafe-no-fsync", r": etcd acknowledges writes that are not on its disk"),
+    ("shadowed", r": etcd 3\.4 and later refuse to start with it beside the flag"),
+)
+
 _COMPARISON: Patterns = (
     ("records", r"the records up to revision (\d+)"),
     ("revision", r"the revision after entry (\d+)"),
@@ -63,6 +173,14 @@ def upgrade(type_name: str, data: Json) -> Json:
     """Return the saved fields of one value with the codes that it lacks. ``type_name`` is the name of its class."""
     convert = _CONVERTERS.get(type_name)
     return convert(data) if convert else data
+
+
+def upgrade_result(result: Any) -> Any:
+    """Return the result of a journaled step with the codes that it lacks, also in the proof or decision inside it."""
+    if not isinstance(result, dict):
+        return result
+    nested = {name: _warned(value) if isinstance(value, dict) else value for name, value in result.items()}
+    return _warned(nested)
 
 
 def _code(text: object, patterns: Patterns) -> str:
@@ -93,8 +211,34 @@ def _comparison(data: Json) -> Json:
     return {**data, "kind": "not-compared"}
 
 
+def _warned(data: Json) -> Json:
+    added: Json = {}
+    if "warnings" in data and "warning_reasons" not in data:
+        added["warning_reasons"] = [_warning(str(text)) for text in _texts(data, "warnings")]
+    if "dangers" in data and "danger_findings" not in data:
+        added["danger_findings"] = [_danger(str(text)) for text in _texts(data, "dangers")]
+    return {**data, **added}
+
+
+def _warning(text: str) -> Json:
+    for code, pattern in _WARNING:
+        if match := re.search(pattern, text):
+            return {"code": code, "subject": next(filter(None, match.groups()), ""), "text": text}
+    return {"code": UNSPECIFIED, "text": text}
+
+
+def _danger(saved: str) -> Json:
+    subject, _, text = saved.partition(": ")
+    finding = {"level": "danger", "subject": subject, "text": text}
+    if (name := _code(text, _HAZARD)) != UNSPECIFIED:
+        return {**finding, "code": "hazardous-setting", "name": name}
+    code = _code(text, _DANGER)
+    return finding if code == UNSPECIFIED else {**finding, "code": code}
+
+
 _CONVERTERS: dict[str, Callable[[Json], Json]] = {
     "Unknown": _unknown,
     "LogEvidence": _log,
     "Comparison": _comparison,
+    "Plan": _warned,
 }

@@ -168,8 +168,9 @@ class TestOneCluster:
     def test_another_address(self) -> None:
         """The command that tells the cluster is there to be typed; a slash at the end is no other address."""
         moved = tuple(replace(peer, peer_urls=(url(7),)) if peer.id == 3 else peer for peer in LISTED)
-        (text,) = gathered.elsewhere(self.those, [status(n) for n in (1, 2, 3)], [moved] * 3)
-        assert f"etcdctl member update 3 --peer-urls={url(3)}" in text
+        (reason,) = gathered.elsewhere(self.those, [status(n) for n in (1, 2, 3)], [moved] * 3)
+        assert reason.key == ("peer-url-changed", "m3")
+        assert f"etcdctl member update 3 --peer-urls={url(3)}" in reason.text
         same = tuple(replace(peer, peer_urls=(f"{url(peer.id)}/",)) for peer in LISTED)
         assert gathered.elsewhere(self.those, [status(n) for n in (1, 2, 3)], [same] * 3) == ()
 

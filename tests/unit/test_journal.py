@@ -20,6 +20,7 @@ from requorum.hosts.connection import Connections
 from requorum.procedures import inforce
 from requorum.procedures.make import make_plan
 from requorum.procedures.values import Plan, Step
+from requorum.reasons import Reason, with_warnings
 from requorum.run import execute, journal, lock, runbook
 from requorum.run.context import Context
 from requorum.run.journal import BEGIN, DONE, FAILED, FINISHED, ROLLED_BACK, ROLLING_BACK, UNDONE, Journal
@@ -228,15 +229,15 @@ def test_the_last_look_is_in_force(plan: Plan) -> None:
         bump=1_000_000,
         loss_at_most=7,
         unproven="1 of 3 logs",
-        warnings=("that nothing else was lost is not proven: 1 of 3 logs",),
         least_revision=5,
     )
+    now = with_warnings(now, [Reason(code="loss-unproven", text="1 of 3 logs")])
     made = journal.create(plan)
     decided = inforce.decision(plan, now, ("more may be lost",), ("m1",))
     again = looked_again(made, {"decision": msgspec.to_builtins(decided), "source": None, "least_revision": 5})
     assert again.plan == made.plan
     assert (again.plan.bump, again.plan.loss_at_most, again.plan.least_revision) == (1_000_000, 7, 5)
-    assert (again.plan.unproven, again.plan.warnings) == (now.unproven, now.warnings)
+    assert (again.plan.unproven, again.plan.warning_reasons) == (now.unproven, now.warning_reasons)
     assert again.plan.source == now.source
     assert again.agreed == plan
     assert again.decision == decided

@@ -10,14 +10,16 @@ from requorum.procedures import inforce
 from requorum.procedures.make import make_plan
 from requorum.procedures.values import Plan, Step
 from requorum.procedures.weaker import weaker
+from requorum.reasons import Reason, add_warnings
 from requorum.run import runbook
 from requorum.survey.evidence import Survey
 from requorum.verdict.decide import decide
-from requorum.verdict.values import Loss, Source
+from requorum.verdict.values import Finding, Loss, Source
 
 from .evidence import db, log, member, sound, survey
 
 NONE_LOST = Loss(at_most=0, exact=True, why=(), unproven="")
+BAD_DISK = Finding(code="disk-io-errors", level="danger", subject="m1", text="its disk gives errors")
 
 
 def plan_of(those: Survey, **more: str) -> Plan:
@@ -51,6 +53,11 @@ def with_source(plan: Plan, **changes: object) -> Plan:
     return replace(plan, source=replace(source_of(plan), **changes))  # type: ignore[arg-type]
 
 
+def with_dangers(plan: Plan, *dangers: Finding) -> Plan:
+    """Return the plan with exactly these dangers."""
+    return replace(plan, dangers=tuple(f"{one.subject}: {one.text}" for one in dangers), danger_findings=dangers)
+
+
 def left_behind(plan: Plan) -> Plan:
     """The plan without its last member."""
     *others, last = plan.members
@@ -78,8 +85,12 @@ LESS: dict[str, tuple[Plan, Callable[[Plan], Plan], str]] = {
     "bump": (REBUILD, lambda plan: replace(plan, bump=1_000_000), "raised by 1000000"),
     "members": (START, left_behind, "m3 would stay fenced now: its db is damaged"),
     "fewer members": (START, lambda plan: replace(plan, members=plan.members[:2]), "m3 would be no member"),
-    "warnings": (START, lambda plan: replace(plan, warnings=("etcdutl 3.5.1 cannot raise it",)), "cannot raise"),
-    "dangers": (START, lambda plan: replace(plan, dangers=("m1: its disk gives errors",)), "its disk gives errors"),
+    "warnings": (
+        START,
+        lambda plan: add_warnings(plan, Reason(code="revision-not-bumped", text="cannot raise")),
+        "cannot raise",
+    ),
+    "dangers": (START, lambda plan: with_dangers(plan, BAD_DISK), "its disk gives errors"),
 }
 
 
@@ -115,35 +126,49 @@ def test_what_was_a_bound_may_come_to_less() -> None:
     assert weaker(with_source(REBUILD, revision_exact=False, revision=110), REBUILD) == ()
 
 
-def test_numbers_and_reasons_may_change() -> None:
-    """A log that grows changes what a warning says, not its kind; an unproven loss stays as unproven as it was."""
-    agreed = replace(
-        START,
-        unproven="1 of 3 logs",
-        warnings=("that nothing else was lost is not proven: 1 of 3 logs", "m3 is off: replace it"),
-        dangers=("m1: must not start as it is: the log ends at 5",),
-    )
-    now = replace(
-        agreed,
-        unproven="0 of 3 logs",
-        warnings=("that nothing else was lost is not proven: 0 of 3 logs", "m3 is off: replace it"),
-        dangers=("m1: must not start as it is: the log ends at 7",),
-    )
-    assert weaker(agreed, now) == ()
+def test_the_text_may_change() -> None:
+    """A warning or a danger is the same while its code and its subject are."""
+
+    def worded(text: str) -> Plan:
+        plan = add_warnings(START, Reason(code="member-off", subject="m3", text=text))
+        return with_dangers(plan, replace(BAD_DISK, text=text))
+
+    assert weaker(worded("the log ends at 5"), worded("something else entirely")) == ()
+
+
+def test_the_same_problem_on_another_member_is_new() -> None:
+    """Members whose names differ only in a number are different members."""
+    agreed = with_dangers(START, BAD_DISK)
+    assert len(weaker(agreed, with_dangers(START, BAD_DISK, replace(BAD_DISK, subject="m2")))) == 1
+    off = [add_warnings(START, Reason(code="member-off", subject=name, text=f"{name} is off")) for name in ("m2", "m3")]
+    assert weaker(*off) == ("m3 is off",)
+
+
+def test_one_more_of_a_kind_is_new() -> None:
+    """A second lost timeline, or another dangerous setting, was not agreed to with the first."""
+    lost = Reason(code="divergent-writes-lost", text="lost")
+    assert weaker(add_warnings(START, lost), add_warnings(START, lost, lost))
+    setting = replace(BAD_DISK, code="hazardous-setting", name="unsafe-no-fsync")
+    assert weaker(with_dangers(START, setting), with_dangers(START, replace(setting, name="shadowed")))
+
+
+def test_what_has_no_code_is_never_agreed_to() -> None:
+    """Nothing shows that two such warnings are the same, so the operator is asked."""
+    plan = with_dangers(replace(START, warnings=("edited by hand",)), replace(BAD_DISK, code=""))
+    assert len(weaker(plan, plan)) == 2
 
 
 def test_dangers_that_were_not_written_down() -> None:
     """A plan of a version before says nothing of dangers: none of them is new then."""
-    assert weaker(replace(START, dangers=None), replace(START, dangers=("m1: its disk gives errors",))) == ()
+    assert weaker(replace(START, dangers=None), with_dangers(START, BAD_DISK)) == ()
 
 
 def test_a_disk_that_is_not_used_may_get_worse() -> None:
     """etcd ran on it until it was fenced; the plan leaves it out, as the one before did."""
     agreed = replace(START, members=tuple(replace(member, role="leave fenced") for member in START.members[:1]))
-    name = agreed.members[0].name
-    danger = f"{name}: must not start as it is: it would swallow writes"
-    assert weaker(replace(agreed, dangers=()), replace(agreed, dangers=(danger,))) == ()
-    assert weaker(replace(START, dangers=()), replace(START, dangers=(danger,))) == (f"danger: {danger}",)
+    assert agreed.members[0].name == BAD_DISK.subject
+    assert weaker(agreed, with_dangers(agreed, BAD_DISK)) == ()
+    assert len(weaker(START, with_dangers(START, BAD_DISK))) == 1
 
 
 def test_a_lost_proof_of_real_evidence() -> None:
@@ -210,6 +235,7 @@ class TestInForce:
 
     def test_what_could_not_be_stopped_is_not_forgotten(self) -> None:
         """The last look is at the members alone; what was not stopped elsewhere is known from before."""
-        warning = "cp1: what runs there is not stopped (no answer): restart it"
-        agreed = replace(START, warnings=(warning,))
-        assert self.decided(agreed, START).warnings == (warning,)
+        warning = Reason(code="control-plane-not-stopped", subject="cp1", text="restart it")
+        agreed = add_warnings(START, warning, Reason(code="member-off", subject="m3", text="replace it"))
+        in_force = self.decided(agreed, START)
+        assert (in_force.warning_reasons, in_force.warnings) == ((warning,), ("restart it",))

@@ -200,7 +200,12 @@ def _with_backup(said: _Answers, judged: SurveyAndVerdict) -> SurveyAndVerdict:
 
 
 def _stopped(*words: str) -> Refused:
-    return Refused("stopped, as you said", changed="nothing was changed", hint=f"later: {following.typed(*words)}")
+    return Refused(
+        "stopped, as you said",
+        code="not-confirmed",
+        changed="nothing was changed",
+        hint=f"later: {following.typed(*words)}",
+    )
 
 
 def _run(words: Sequence[str]) -> int:

@@ -12,6 +12,7 @@ import click
 from requorum import __version__, errors
 from requorum.cli import log
 from requorum.cli.commands import cli
+from requorum.error_codes import ErrorCode
 from requorum.errors import RequorumError
 
 _NO_BUG = (errno.EACCES, errno.EPERM, errno.EROFS, errno.ENOSPC, errno.EDQUOT)
@@ -53,38 +54,38 @@ def main() -> None:
         shown = io.StringIO()
         err.show(shown)
         if log.is_json():
-            _say(err.format_message(), "", "")
+            _say("usage" if isinstance(err, click.UsageError) else "failed", err.format_message(), "", "")
         else:
             screen.say(*shown.getvalue().splitlines(), err=True)
         sys.exit(errors.UsageError.exit_code if isinstance(err, click.UsageError) else err.exit_code)
     except click.Abort:
-        _say("interrupted", "", "")
+        _say("interrupted", "interrupted", "", "")
         sys.exit(errors.INTERRUPTED)
     except RequorumError as err:
-        _say(err.message, err.changed, err.hint)
+        _say(err.code, err.message, err.changed, err.hint)
         sys.exit(err.exit_code)
     except KeyboardInterrupt:
-        _say("interrupted", "", "if a run had begun: requorum runs shows it")
+        _say("interrupted", "interrupted", "", "if a run had begun: requorum runs shows it")
         sys.exit(errors.INTERRUPTED)
     except Exception as err:
         inner = err
         while isinstance(inner, ExceptionGroup) and len(inner.exceptions) == 1:
             inner = inner.exceptions[0]
         if isinstance(inner, OSError) and inner.filename and inner.errno in _NO_BUG:
-            _say(f"{os.fsdecode(inner.filename)}: {inner.strerror}", "", "")
+            _say("failed", f"{os.fsdecode(inner.filename)}: {inner.strerror}", "", "")
             sys.exit(RequorumError.exit_code)
         if not isinstance(inner, RequorumError):
             sys.exit(_bug(inner))
-        _say(inner.message, inner.changed, inner.hint)
+        _say(inner.code, inner.message, inner.changed, inner.hint)
         sys.exit(inner.exit_code)
     sys.exit(code if isinstance(code, int) else 0)
 
 
-def _say(message: str, changed: str, hint: str) -> None:
+def _say(code: ErrorCode, message: str, changed: str, hint: str) -> None:
     from requorum.cli import screen  # --help and --version need none
 
     if log.is_json():
-        log.event("error", message=message, changed=changed, hint=hint)
+        log.event("error", code=code, message=message, changed=changed, hint=hint)
         return
     for name, style, text in (
         ("error", "bold red", message),
@@ -112,6 +113,7 @@ def _bug(err: Exception) -> int:
         )
     last = traceback.format_exception_only(err)[-1].strip()
     _say(
+        "bug",
         f"this is a bug in requorum: {last}",
         "if a run had begun, it stopped where it was: requorum runs shows it",
         f"the report is in {name}",

@@ -25,5 +25,9 @@ def on_call(where: Where) -> int:
     from requorum.cli import guide
 
     if not sys.stdin.isatty():
-        raise Refused("stdin is not a terminal, so nobody can be asked", hint="requorum survey says what to type")
+        raise Refused(
+            "stdin is not a terminal, so nobody can be asked",
+            code="no-terminal",
+            hint="requorum survey says what to type",
+        )
     return guide.walk(where)

@@ -33,16 +33,16 @@ def code_of_errno(number: Optional[int]) -> FileErrorCode:
 class EtcdFileError(Exception):
     """A file that cannot be used for what was asked of it. The message names the file and the reason."""
 
-    def __init__(self, path: str, why: str, code: FileErrorCode = "invalid") -> None:
+    def __init__(self, path: str, why: str, cause: FileErrorCode = "invalid") -> None:
         super().__init__(f"{path}: {why}")
         self.path = path
         self.why = why
-        self._code = code
+        self._cause = cause
 
     @property
-    def code(self) -> FileErrorCode:
+    def cause(self) -> FileErrorCode:
         """The code of the OSError that it was raised from, else the one that was given."""
-        return code_of_errno(self.__cause__.errno) if isinstance(self.__cause__, OSError) else self._code
+        return code_of_errno(self.__cause__.errno) if isinstance(self.__cause__, OSError) else self._cause
 
 
 class Unreadable(EtcdFileError):

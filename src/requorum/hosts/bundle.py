@@ -11,6 +11,7 @@ import requorum
 
 SENT = (
     "__init__.py",
+    "error_codes.py",
     "errors.py",
     "etcdfiles/*.py",
     "etcdfiles/*/*.py",
@@ -35,6 +36,7 @@ SENT = (
     "etcd/binaries.py",
     "etcd/client.py",
     "etcd/metrics.py",
+    "etcd/output.py",
     "etcd/versions.py",
     "hosts/trees.py",
     "hosts/net.py",

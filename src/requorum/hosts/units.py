@@ -412,13 +412,18 @@ def stop(name: str) -> None:
 def log(name: str, lines: int, seconds: float = 0.0, invocation: str = "") -> str:
     """The last lines that a unit wrote to the journal, or why they cannot be read: of the last seconds, or of one start of
     it, where that is said."""
+    try:
+        return read_log(name, lines, seconds, invocation)
+    except programs.ProgramError as err:
+        return f"{NO_JOURNAL}: {err}"
+
+
+def read_log(name: str, lines: int, seconds: float = 0.0, invocation: str = "") -> str:
+    """Return the same lines as :func:`log`. Raises ProgramError if the journal cannot be read."""
     since = [f"--since=-{seconds:.0f}s"] if seconds else []
     match = f"_SYSTEMD_INVOCATION_ID={invocation}" if invocation else f"_SYSTEMD_UNIT={name}"
     argv = ["journalctl", match, "-n", str(lines), "-o", "cat", "--no-pager", *since]
-    try:
-        return programs.run(argv, seconds=30.0).out
-    except programs.ProgramError as err:
-        return f"{NO_JOURNAL}: {err}"
+    return programs.run(argv, seconds=30.0).out
 
 
 def _before(name: str) -> Path:

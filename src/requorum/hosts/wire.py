@@ -87,7 +87,7 @@ def encode_error(err: BaseException) -> dict[str, Any]:
     if isinstance(err, OSError):
         return {"os": [err.errno, err.strerror, _text(err.filename), _text(err.filename2)]}
     if isinstance(err, EtcdFileError):
-        return {"file": [err.path, err.why, err.code]}
+        return {"file": [err.path, err.why, err.cause]}
     if isinstance(err, programs.ProgramError):
         return {"program": [type(err).__name__, list(err.argv), err.what, err.detail]}
     if isinstance(err, RequorumError):

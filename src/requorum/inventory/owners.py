@@ -18,6 +18,7 @@ def must_be_own(path: Path) -> None:
     if why := why_not_own(path):
         raise Refused(
             f"./{path.name} is not taken by default: {why}, and an inventory says what runs on this machine",
+            code="inventory-not-trusted",
             changed="nothing was changed",
             hint=f"read it; if it is yours, name it: -i {path.name}",
         )

@@ -5,6 +5,8 @@ from typing import Any
 
 from msgspec import Struct, field
 
+from requorum.reasons import Reason
+
 MANAGER = "requorum"
 """The field manager that cordons. The API server keeps who set a field last, and forgets that when anybody changes it: so what a
 shutdown has cordoned is known for certain, whatever was interrupted or done by hand since."""
@@ -105,7 +107,7 @@ class Objects(_Part, frozen=True):
     items: tuple[Object, ...] = ()
 
 
-def under_way(nodes: Sequence[Object], workloads: Sequence[Object]) -> Iterator[str]:
+def under_way(nodes: Sequence[Object], workloads: Sequence[Object]) -> Iterator[Reason]:
     """What a shutdown would interrupt."""
     rolling = [
         one.title
@@ -114,9 +116,15 @@ def under_way(nodes: Sequence[Object], workloads: Sequence[Object]) -> Iterator[
         or one.status.updated_number_scheduled < one.status.desired_number_scheduled
     ]
     if rolling:
-        yield f"a rollout is under way, and goes on after the startup: {some(rolling)}"
+        yield Reason(
+            code="rollout-in-progress", text=f"a rollout is under way, and goes on after the startup: {some(rolling)}"
+        )
     if len(versions := sorted({node.status.node_info.kubelet_version for node in nodes} - {""})) > 1:
-        yield f"an upgrade may be under way: the kubelets are {', '.join(versions)}"
+        yield Reason(
+            code="upgrade-in-progress",
+            subject="kubelet",
+            text=f"an upgrade may be under way: the kubelets are {', '.join(versions)}",
+        )
 
 
 def some(names: Sequence[str]) -> str:

@@ -111,7 +111,7 @@ def _unfinished(world: World, survey: Survey) -> Iterator[Finding]:
 
     for run in sorted(set(filter(is_power_run, at_once(holder, filter(shutdown.understood, survey.members))))):
         text = f"run {run} has not ended; unless it is still at work, requorum startup switches everything back on"
-        yield Finding(level="warning", subject="cluster", text=text, name="unfinished")
+        yield Finding(code="power-run-unfinished", level="warning", subject="cluster", text=text, name="unfinished")
 
 
 def _ups(world: World, judged: SurveyAndVerdict) -> Iterator[Finding]:
@@ -138,7 +138,7 @@ def _ups(world: World, judged: SurveyAndVerdict) -> Iterator[Finding]:
                 f"its UPS would not shut every cluster down: CLUSTER in {UPS_SETTINGS} must be what requorum shutdown "
                 f"--cluster all --dry-run -o name prints, joined by commas"
             )
-        yield Finding(level="warning", subject=host.name, text=text, name="ups")
+        yield Finding(code="ups-misconfigured", level="warning", subject=host.name, text=text, name="ups")
 
 
 def _over_time(world: World, survey: Survey, proof: Proof | None) -> Iterator[Finding]:
@@ -150,7 +150,11 @@ def _over_time(world: World, survey: Survey, proof: Proof | None) -> Iterator[Fi
         if isinstance(member.config, MemberConfig):
             yield from trends.growth(member.name, past.samples, member.config.quota)
     with contextlib.suppress(RequorumError, OSError):
-        for text in shutdown.expiring(certificates_of(world, survey, etcd=False), shutdown.soon(time.time())):
+        for reason in shutdown.expiring(certificates_of(world, survey, etcd=False), shutdown.soon(time.time())):
             yield Finding(
-                level="warning", subject="cluster", text=f"{text} (kubeadm certs renew all)", name="certificates"
+                code="certificate-expiring",
+                level="warning",
+                subject="cluster",
+                text=f"{reason.text} (kubeadm certs renew all)",
+                name="certificates",
             )

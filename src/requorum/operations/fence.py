@@ -65,7 +65,7 @@ def _targets(survey: Survey) -> list[Target]:
 def _gate_alive(cluster: str, summary: str, operator: Operator) -> None:
     text = f"this cluster is alive: {summary}; fencing it would take it down"
     if not operator.yes and not operator.attended:
-        raise Refused(text, hint=f"if you mean it: --yes --confirm {cluster}")
+        raise Refused(text, code="cluster-live", hint=f"if you mean it: --yes --confirm {cluster}")
     operator.gate(text, cluster)
 
 

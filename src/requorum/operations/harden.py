@@ -49,7 +49,10 @@ def harden(world: World, operator: Operator, *, restart: bool = False) -> Iterat
     for seen in check.founding(judged.survey):
         if why := readiness.not_understood(seen) or hazards.refusal(judged.survey, [seen])[0]:
             raise Refused(
-                f"{seen.name} is not changed: {why}", changed="nothing was changed", hint="put that right first"
+                f"{seen.name} is not changed: {why}",
+                code="start-blocked",
+                changed="nothing was changed",
+                hint="put that right first",
             )
         members.append(make.planned_member(seen, "keep", "", judged.survey, "", run))
         _gate_free(world.connections[seen.host], members[-1])
@@ -86,6 +89,7 @@ def _healthy(world: World, changed: str = "nothing was changed") -> SurveyAndVer
     if judged.verdict.kind != values.HEALTHY or judged.verdict.unsurveyed:
         raise Refused(
             f"not every member is seen to serve: {judged.verdict.summary}",
+            code="not-all-serving",
             changed=changed,
             hint="requorum survey says what to do; a recovery changes this setting by itself",
         )

@@ -17,6 +17,7 @@ from requorum.inventory.inventory import Host
 from requorum.operations.hosts import Where
 from requorum.procedures import shutdown
 from requorum.procedures.values import Plan
+from requorum.reasons import Reason, add_warnings
 from requorum.reports.power import Shutdown
 
 OFF_SECONDS = 180.0
@@ -58,12 +59,18 @@ def power_off(plan: Plan, connections: Connections, at: Where, report: Shutdown,
         except (RequorumError, programs.ProgramError) as err:
             faults |= {host.name: str(err) for host in own}
             own.clear()
-    return replace(
-        report,
-        safe=tuple(name for name in report.safe if faults.get(name)),
-        off=tuple(name for name, why in faults.items() if not why and name not in {host.name for host in own}),
-        last=own[0].name if own else "",
-        warnings=(*report.warnings, *(f"{name} was not seen to go off: {why}" for name, why in faults.items() if why)),
+    return add_warnings(
+        replace(
+            report,
+            safe=tuple(name for name in report.safe if faults.get(name)),
+            off=tuple(name for name, why in faults.items() if not why and name not in {host.name for host in own}),
+            last=own[0].name if own else "",
+        ),
+        *(
+            Reason(code="host-not-off", subject=name, text=f"{name} was not seen to go off: {why}")
+            for name, why in faults.items()
+            if why
+        ),
     )
 
 

@@ -26,6 +26,7 @@ from requorum.procedures import make, shutdown
 from requorum.procedures.values import PlanMember
 from requorum.proof import alarms, prove
 from requorum.proof.prove import Asked, Proof
+from requorum.reasons import Reason, reasons_of, with_warnings
 from requorum.reports.power import DbSize, Maintenance, Measured
 from requorum.reports.survey import SurveyAndVerdict
 from requorum.run import earlier, lock, room
@@ -78,14 +79,17 @@ def maintain(
             at_once(lambda member: _out_of_the_loop(world, member, stack), looping)
             judged = surveys.judged(surveys.survey_hosts(world, in_full=False))
         asked, proof = _well(world, judged)
-        found = Maintenance(
-            cluster=cluster,
-            dbs=tuple(at_once(_size, asked)),
-            usage=_usage(asked),
-            alarms=proof.alarms,
-            alarms_left=proof.alarms,
-            warnings=(
-                *[PROBE.format(", ".join(member.host for member in looping))] * bool(looping),
+        found = with_warnings(
+            Maintenance(
+                cluster=cluster,
+                dbs=tuple(at_once(_size, asked)),
+                usage=_usage(asked),
+                alarms=proof.alarms,
+                alarms_left=proof.alarms,
+            ),
+            (
+                *[Reason(code="probe-kills-etcd", text=PROBE.format(", ".join(member.host for member in looping)))]
+                * bool(looping),
                 *_learners(survey),
             ),
         )
@@ -112,12 +116,16 @@ def _alarmed(survey: Survey, kind: str) -> bool:
     return any(kind in text for texts in said for text in texts)
 
 
-def _learners(survey: Survey) -> Iterator[str]:
+def _learners(survey: Survey) -> Iterator[Reason]:
     for member in survey.members:
         if isinstance(member.live, LiveEvidence) and member.live.learner:
             yield (
-                f"{member.name} is a learner: etcd defragments none, and a full one raises NOSPACE again. Type etcdctl member "
-                f"promote {member.live.member_id:x} (or remove), then requorum maintain again"
+                Reason(
+                    code="learner",
+                    subject=member.name,
+                    text=f"{member.name} is a learner: etcd defragments none, and a full one raises NOSPACE again. "
+                    f"Type etcdctl member promote {member.live.member_id:x} (or remove), then requorum maintain again",
+                )
             )
 
 
@@ -139,6 +147,7 @@ def _gate_corrupt(world: World, survey: Survey) -> None:
         hint = f"{'; '.join(f'requorum member replace {name}' for name in odd)} (its old data is kept); then: {disarm}"
     raise Refused(
         f"a CORRUPT alarm stands: etcd has found members with different data, and refuses every write; {what}",
+        code="corrupt-alarm",
         changed="nothing was changed: a compaction would destroy the evidence",
         hint=hint,
     )
@@ -170,6 +179,7 @@ def _out_of_the_loop(world: World, member: PlanMember, stack: contextlib.ExitSta
 def _unwell(judged: SurveyAndVerdict) -> Refused:
     return Refused(
         f"not every member is seen to serve, and one that is defragmented pauses: {judged.verdict.summary}",
+        code="not-all-serving",
         changed=UNCHANGED,
         hint="requorum survey says what to do; recover and member replace make room by themselves",
     )
@@ -214,6 +224,7 @@ def _gate_room(members: Sequence[PlanMember], found: Maintenance) -> None:
         if member.place.free < needed:
             raise Refused(
                 f"{member.host} has {member.place.free >> 20} MiB free, and a defragmentation may need {needed >> 20} MiB",
+                code="no-space",
                 changed=UNCHANGED,
                 hint="make room there; requorum runs shows what earlier runs have kept",
             )
@@ -243,16 +254,39 @@ def _make_room(
     if fits and prove.compare(asked).alarms == (alarms.NOSPACE,):  # etcdctl disarms all that stand
         room.disarm(asked[0])
     after = prove.compare(asked)
-    warnings = [*found.warnings, *([] if snapshot else ["no snapshot was saved first: no host has room for one"])]
+    warnings = [
+        *reasons_of(found),
+        *(
+            []
+            if snapshot
+            else [Reason(code="snapshot-not-saved", text="no snapshot was saved first: no host has room for one")]
+        ),
+    ]
     warnings += [
-        f"{db.member}'s db still has {db.size >> 20} of {db.quota >> 20} MiB: delete what fills it, "
-        f"or set quota-backend-bytes to "
-        f"{room.SPARE * db.size} and restart one member at a time; then requorum maintain again"
+        Reason(
+            code="quota-nearly-full",
+            subject=db.member,
+            text=f"{db.member}'s db still has {db.size >> 20} of {db.quota >> 20} MiB: delete what fills it, "
+            f"or set quota-backend-bytes to "
+            f"{room.SPARE * db.size} and restart one member at a time; then requorum maintain again",
+        )
         for db in dbs
         if 0 < room.FULL * db.quota <= db.size
     ]
-    warnings += [f"etcd still refuses every write: {', '.join(after.alarms)}"] if after.alarms else []
-    return replace(found, snapshot=snapshot, done=tuple(done), alarms_left=after.alarms, warnings=tuple(warnings))
+    warnings += (
+        [Reason(code="alarm-active", text=f"etcd still refuses every write: {', '.join(after.alarms)}")]
+        if after.alarms
+        else []
+    )
+    return with_warnings(
+        replace(
+            found,
+            snapshot=snapshot,
+            done=tuple(done),
+            alarms_left=after.alarms,
+        ),
+        warnings,
+    )
 
 
 def _snapshot(asked: Sequence[Asked], members: Sequence[PlanMember], found: Maintenance) -> str:

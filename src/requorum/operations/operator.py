@@ -81,6 +81,7 @@ class Operator:
         if not self.yes and not self.attended:
             raise Refused(
                 "stdin is not a terminal, so nobody can be asked",
+                code="no-terminal",
                 hint="to run it unattended: --yes --confirm NAME (`requorum plan` prints the name)",
             )
 
@@ -89,17 +90,20 @@ class Operator:
         if self.yes and cluster not in self.confirm.split(","):
             what = f"{self.confirm!r} is not this cluster's name" if self.confirm else "--yes needs --confirm"
             raise Refused(
-                f"not confirmed: {what}", changed="nothing was changed", hint=f"for this cluster: --confirm {cluster}"
+                f"not confirmed: {what}",
+                code="not-confirmed",
+                changed="nothing was changed",
+                hint=f"for this cluster: --confirm {cluster}",
             )
 
     def gate_outage(self, plan: Plan) -> None:
         """Go on only with consent to what a recovery stops first; a replacement asks by itself where it stops what serves."""
         if not self.yes and plan.kind != "replace member" and not self.agree(outage.announcement(plan), plan.cluster):
-            raise Refused("not confirmed", changed="nothing was changed")
+            raise Refused("not confirmed", code="not-confirmed", changed="nothing was changed")
 
     def gate(self, text: str, cluster: str) -> None:
         """Go on only with consent to ``text``."""
         self.gate_presence()
         self.gate_name(cluster)
         if not self.yes and not self.ask(text, cluster):
-            raise Refused("not confirmed", changed="nothing was changed")
+            raise Refused("not confirmed", code="not-confirmed", changed="nothing was changed")

@@ -146,6 +146,7 @@ def gate_powered_off(world: World, survey: Survey, powered_off: Sequence[str]) -
             if answered:
                 raise Refused(
                     f"{name} was declared powered off, but {url} answers (asked from {connection.name})",
+                    code="member-running",
                     hint="add it to the inventory, or stop it: it could form a cluster of its own",
                 )
 

@@ -48,7 +48,7 @@ def check_ready(world: World, *, powered_off: Sequence[str] = ()) -> Ready:
     }
     tried = at_once(lambda host: list(_tried(world, survey, host, members.get(host.name))), survey.hosts)
     findings = [
-        Finding(level=level, subject=host.name, text=fault, name=name)
+        Finding(code=readiness.CODES[name], level=level, subject=host.name, text=fault, name=name)
         for host, results in zip(survey.hosts, tried, strict=True)
         for name, level, fault in results
         if fault
@@ -96,7 +96,7 @@ def _written_down(report: Ready, path: Path) -> Ready:
         text = (
             f"{path.parent}: {err.strerror}: a run could not keep its journal; REQUORUM_STATE_DIR names another folder"
         )
-        found = Finding(level="danger", subject="this machine", text=text)
+        found = Finding(code="state-dir-unwritable", level="danger", subject="this machine", text=text)
         return replace(report, state="critical", findings=(*report.findings, found))
     return report
 
@@ -113,7 +113,7 @@ def _tried(world: World, survey: Survey, host: HostEvidence, member: PlanMember 
         yield "ssh", "danger", f"not reached: {why}; {openssh.hint_of(address, why)}"
         return
     if not host.address.local:
-        yield from ((name, "danger", "") for name in ("ssh", "host key", "root"))
+        yield from (("ssh", "danger", ""), ("host key", "danger", ""), ("root", "danger", ""))
     elif os.geteuid() and (host.services or (member and member.deployment.supervised)):
         yield "root", "danger", "only root can stop its units: type it again with sudo"
     yield from readiness.of_host(survey, host, brought=world.programs is not None)

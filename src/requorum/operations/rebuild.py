@@ -14,6 +14,7 @@ from requorum.operations import survey as surveys
 from requorum.operations.hosts import find_programs
 from requorum.procedures import gates
 from requorum.procedures.make import seen_warning, unproven_warning
+from requorum.reasons import Reason, with_warnings
 from requorum.reports.rebuild import Rebuild, Rebuilt
 from requorum.run.steps.look_again import witnesses
 from requorum.survey.evidence import DbEvidence, Survey, Unknown
@@ -58,6 +59,7 @@ def rebuild(
         if audited.differ and not source:
             raise Refused(
                 f"{chosen.id} was built, and does not hold what other disks hold: {'; '.join(audited.differ)}",
+                code="source-differs",
                 changed="nothing was written",
                 hint=f"keep every disk; a source that you name yourself is taken in spite of that: --source {chosen.id!r}",
             )
@@ -66,12 +68,15 @@ def rebuild(
         raise RequorumError(f"{err.filename or target}: {err.strerror}", changed="nothing was written") from err
     finally:
         shutil.rmtree(folder, ignore_errors=True)
-    report = Rebuild(
-        snapshot=replace(made, path=str(target)),
-        source=chosen,
-        proof=verdict.proof,
-        warnings=_warnings(survey, verdict, chosen, audited, named=bool(source)),
-        audit=audited,
+    report = with_warnings(
+        Rebuild(
+            snapshot=replace(made, path=str(target)),
+            source=chosen,
+            proof=verdict.proof,
+            warnings=(),
+            audit=audited,
+        ),
+        _warnings(survey, verdict, chosen, audited, named=bool(source)),
     )
     return Rebuilt(judged=judged, report=report)
 
@@ -90,16 +95,17 @@ def _gate_dead(survey: Survey) -> None:
         if not isinstance(member.process, Unknown) and member.process.running:
             raise Refused(
                 f"{member.data_dir}: a live process holds it (pid {', '.join(map(str, member.process.pids))})",
+                code="member-running",
                 hint="copy the data dir after etcd is stopped, or take a snapshot: etcdctl snapshot save",
             )
 
 
 def _gate_verdict(survey: Survey, verdict: Verdict, *, named: bool) -> None:
     if verdict.rebuild_refusal:
-        raise Refused(verdict.rebuild_refusal, hint=verdict.rebuild_hint)
+        raise Refused(verdict.rebuild_refusal, code=verdict.rebuild_refusal_code, hint=verdict.rebuild_hint)
     why, hint = around.v2_refusal(survey)
     if why and not named:
-        raise Refused(why, hint=hint)
+        raise Refused(why, code="v2-keys", hint=hint)
 
 
 def _audited(survey: Survey, verdict: Verdict, built: Path) -> Audit:
@@ -113,7 +119,7 @@ def _audited(survey: Survey, verdict: Verdict, built: Path) -> Audit:
     return audit.audit(audit.Db(name="source", host=Here(), path=str(built)), others)
 
 
-def _warnings(survey: Survey, verdict: Verdict, source: Source, audited: Audit, *, named: bool) -> tuple[str, ...]:
+def _warnings(survey: Survey, verdict: Verdict, source: Source, audited: Audit, *, named: bool) -> tuple[Reason, ...]:
     """What makes it end with exit 3: as a recovery from this source would."""
     out = list(gates.chosen_against(verdict, source)) if named else []
     why = source.loss.unproven
@@ -123,8 +129,8 @@ def _warnings(survey: Survey, verdict: Verdict, source: Source, audited: Audit, 
     if source.revision < survey.seen_revision:
         out.append(seen_warning(survey.seen_revision, source.revision))
     if keys := around.v2_keys(survey):
-        out.append(f"not in it: {keys}")
-    return (*out, *(f"not in it: {difference}" for difference in audited.differ))
+        out.append(Reason(code="v2-keys-dropped", text=f"not in it: {keys}"))
+    return (*out, *(Reason(code="source-differs", text=f"not in it: {difference}") for difference in audited.differ))
 
 
 def _parts(source: Source, survey: Survey) -> tuple[Part, ...]:
@@ -138,5 +144,5 @@ def _parts(source: Source, survey: Survey) -> tuple[Part, ...]:
 def _choose(survey: Survey, verdict: Verdict, source_id: str) -> Source:
     """The source that is built; what the disks leave undecided is decided by naming it."""
     if verdict.kind == values.UNDECIDED and not source_id:
-        raise Refused(verdict.summary, hint=gates.how_to_decide(verdict))
+        raise Refused(verdict.summary, code="undecided", hint=gates.how_to_decide(verdict))
     return gates.choose(survey, verdict, source_id)

@@ -21,6 +21,7 @@ from requorum.operations.operator import Operator
 from requorum.procedures.values import Plan
 from requorum.procedures.weaker import weaker
 from requorum.proof.prove import Proof
+from requorum.reasons import Reason, merged, reasons_of, with_warnings
 from requorum.reports.plan import Planned
 from requorum.reports.runs import LeftFenced, Recovery, Snapshot
 from requorum.reports.survey import SurveyAndVerdict
@@ -136,6 +137,7 @@ def gate_absent(journal: Journal, without: Sequence[str]) -> dict[str, str]:
     if why := wayout.why_not_without(journal, [*silent]):
         raise Refused(
             f"the run cannot go on without {', '.join(silent)}: {why}",
+            code="too-few-members",
             changed=wayout.changed(journal),
             hint=wayout.hint(journal, [*silent]),
         )
@@ -145,6 +147,7 @@ def gate_absent(journal: Journal, without: Sequence[str]) -> dict[str, str]:
     if url := alive.answering(Context(journal=journal, connections=journal.connections, ask=lambda _: False), gone):
         raise Refused(
             f"{url} answers, and its host was to be left out: it could form a cluster of its own",
+            code="member-running",
             changed=wayout.changed(journal),
             hint=f"stop that etcd, or power its host off, then type the command again; {wayout.hint(journal)}",
         )
@@ -236,12 +239,20 @@ def _gate_world(plan: Plan, connections: Connections, programs: Binaries | None,
     if less:
         text = f"the cluster has changed since this plan was made, and promises less: {'; '.join(less)}"
         if operator.yes:
-            raise Refused(text, changed="nothing was changed", hint="make a new plan: requorum plan")
+            raise Refused(
+                text, code="plan-weaker", changed="nothing was changed", hint="make a new plan: requorum plan"
+            )
         if not operator.ask(text, plan.cluster):
-            raise Refused("not confirmed", changed="nothing was changed", hint="make a new plan: requorum plan")
+            raise Refused(
+                "not confirmed",
+                code="not-confirmed",
+                changed="nothing was changed",
+                hint="make a new plan: requorum plan",
+            )
     elif why:
         raise Refused(
             f"the cluster has changed since this plan was made: {why}",
+            code="plan-outdated",
             changed="nothing was changed",
             hint="make a new plan: requorum plan",
         )
@@ -301,8 +312,8 @@ def _report(journal: Journal, proof: Proof) -> Recovery:
         (joined_anew.proof for joined_anew in reversed(joined.values()) if joined_anew and joined_anew.proof), None
     )
     if last:
-        proof = replace(last, warnings=tuple(dict.fromkeys((*proof.warnings, *last.warnings))), notes=proof.notes)
-    return Recovery(
+        proof = with_warnings(replace(last, notes=proof.notes), merged(reasons_of(proof), reasons_of(last)))
+    report = Recovery(
         run=plan.run,
         cluster=plan.cluster,
         verdict=plan.kind,
@@ -314,16 +325,7 @@ def _report(journal: Journal, proof: Proof) -> Recovery:
         weaker=journal.decision.weaker if journal.decision else (),
         proof=proof,
         snapshot=Snapshot(host=saved.host, path=saved.path, size=saved.size) if saved and not saved.failed else None,
-        warnings=(
-            *plan.warnings,
-            *_given_up(journal),
-            *proof.warnings,
-            *([proof.refuses_writes] if proof.refuses_writes else []),
-            *not_ready(journal),
-            *pin_images.warnings(journal),
-            *([f"this state was not saved as a snapshot: {saved.failed}"] if saved and saved.failed else []),
-            *(f"{name} was to join anew, and did not: {why}" for name, why in failed.items()),
-        ),
+        warnings=(),
         left_fenced=tuple(
             LeftFenced(member=member.name, why=failed.get(member.name, member.why))
             for member in plan.members
@@ -331,19 +333,45 @@ def _report(journal: Journal, proof: Proof) -> Recovery:
             or (member.role == "leave fenced" and (not member.rejoins or member.name in failed))
         ),
     )
+    return with_warnings(
+        report,
+        (
+            *reasons_of(plan),
+            *_given_up(journal),
+            *reasons_of(proof),
+            *([Reason(code="alarm-active", text=proof.refuses_writes)] if proof.refuses_writes else []),
+            *not_ready(journal),
+            *pin_images.warnings(journal),
+            *(
+                [Reason(code="snapshot-not-saved", text=f"this state was not saved as a snapshot: {saved.failed}")]
+                if saved and saved.failed
+                else []
+            ),
+            *(
+                Reason(code="member-not-rejoined", subject=name, text=f"{name} was to join anew, and did not: {why}")
+                for name, why in failed.items()
+            ),
+        ),
+    )
 
 
-def _given_up(journal: Journal) -> list[str]:
+def _given_up(journal: Journal) -> list[Reason]:
     """What other disks hold, and the source that the operator named does not."""
     audit = restore_beside.audit_of(journal)
-    return [f"given up, and kept in the old data: {difference}" for difference in audit.differ]
-
-
-def not_ready(journal: Journal) -> list[str]:
-    """The API servers that came back, but do not serve, and what another run keeps stopped."""
-    back = [start_services.STEP.of(journal, host.name) for host in journal.plan.hosts]
-    joined = [join_anew.STEP.of(journal, member.name) for member in journal.plan.members if member.rejoins]
     return [
-        *(reason for returned in back if returned for reason in (*returned.not_ready, *returned.held)),
-        *(reason for one in joined if one for reason in one.not_ready),
+        Reason(code="source-differs", text=f"given up, and kept in the old data: {difference}")
+        for difference in audit.differ
     ]
+
+
+def not_ready(journal: Journal) -> list[Reason]:
+    """The API servers that came back, but do not serve, and what another run keeps stopped."""
+    out: list[Reason] = []
+    for host in journal.plan.hosts:
+        if returned := start_services.STEP.of(journal, host.name):
+            out += [Reason(code="apiserver-not-ready", subject=host.name, text=text) for text in returned.not_ready]
+            out += [Reason(code="service-held", subject=host.name, text=text) for text in returned.held]
+    for member in journal.plan.members:
+        if member.rejoins and (joined := join_anew.STEP.of(journal, member.name)):
+            out += [Reason(code="apiserver-not-ready", subject=member.host, text=text) for text in joined.not_ready]
+    return out

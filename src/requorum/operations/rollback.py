@@ -90,6 +90,7 @@ def _gate(context: Context, operator: Operator, since: int, discard_writes: int)
         count = f"{since} writes were" if since > 0 else "no member tells how many writes were"
         raise Refused(
             f"{count} accepted since the recovery; a rollback takes them out of service",
+            code="writes-since-recovery",
             hint=f"if that is meant: --discard-writes {max(since, 1)} (they stay in the set-aside data until cleanup)",
         )
 

@@ -102,6 +102,7 @@ def _gate_state(journal: Journal, without: Sequence[str]) -> None:
         hint = f"; if {', '.join(left)} is gone for good: requorum cleanup {run}{given_up}"
         raise Refused(
             f"run {run} is {records.state_of(journal)}",
+            code="run-unfinished",
             changed="nothing was removed",
             hint=wayout.hint(journal) + (hint if records.is_partly_back(journal) else ""),
         )
@@ -125,6 +126,7 @@ def _gate_members(journal: Journal, members: Sequence[PlanMember], connections: 
         if kinds.of(member.deployment).fenced_by(host, member.deployment) == journal.plan.run:
             raise Refused(
                 f"{member.name} is still fenced by this run ({member.why or 'left behind'})",
+                code="member-fenced",
                 hint=wayout.hint(journal)
                 if journal.plan.switches
                 else "its disk may be all there is: replace the member, or roll back, before cleaning up",
@@ -132,7 +134,9 @@ def _gate_members(journal: Journal, members: Sequence[PlanMember], connections: 
         if (held := lock.read(host, member)) and not (is_power_run(held["run"]) and lock.abandoned(host, member, held)):
             other = shlex.quote(str(held.get("run")))
             raise Refused(
-                f"{member.name} is locked by run {other}", hint=f"requorum resume {other}, or requorum rollback {other}"
+                f"{member.name} is locked by run {other}",
+                code="other-run-active",
+                hint=f"requorum resume {other}, or requorum rollback {other}",
             )
 
 
@@ -143,6 +147,7 @@ def _gate_old_data(journal: Journal, members: Sequence[PlanMember], connections:
             if connections[member.host].call(files.names_in, Path(folder)):
                 raise Refused(
                     f"{folder} still holds {member.name}'s old data, although the run was rolled back",
+                    code="old-data-left",
                     changed="nothing was removed",
                     hint="look at it: put it back by hand, or move it to where you want it, then type the command again",
                 )

@@ -18,6 +18,7 @@ from requorum.operations.hosts import Where, World
 from requorum.operations.operator import Operator
 from requorum.procedures import shutdown as procedure
 from requorum.procedures.values import Plan, Power
+from requorum.reasons import Reason, add_warnings, reasons_of, with_warnings
 from requorum.reports.plan import Planned
 from requorum.reports.power import Shutdown
 from requorum.reports.runs import PartLeft
@@ -26,6 +27,7 @@ from requorum.run.journal import Journal
 from requorum.run.steps import certify
 from requorum.survey import gather
 from requorum.survey.evidence import SHUTDOWN, Survey
+from requorum.survey.poweroff_values import PowerOff
 from requorum.verdict import poweroff
 
 REACH, CHECKS, LAST_RESORT, MACHINES = 0.15, 0.15, 0.25, 0.2
@@ -105,15 +107,20 @@ def _plan(
     beside = procedure.running_beside(others, wanted)
     run, tools = plans.new_run() + SHUTDOWN, world.programs.folder if world.programs else ""
     if procedure.is_down(survey, wanted) and not before.interrupted:
-        down = replace(
-            procedure.base_plan(survey, verdict, {}, run, tools, ()),
-            kind="shutdown",
-            power=wanted,
-            warnings=beside,
+        down = with_warnings(
+            replace(
+                procedure.base_plan(survey, verdict, {}, run, tools, ()),
+                kind="shutdown",
+                power=wanted,
+            ),
+            beside,
         )
         return Planned(survey=survey, verdict=verdict, plan=down)
     plans.gate_powered_off(world, survey, () if wanted.force else off)
-    against = [f"what runs on {name} is not stopped: {why}" for name, why in silent.items()]
+    against = [
+        Reason(code="host-not-stopped", subject=name, text=f"what runs on {name} is not stopped: {why}")
+        for name, why in silent.items()
+    ]
     against += procedure.objections(survey, verdict, off)
     against += checks.of_workers(at, wanted, back_by) if math.isinf(within) else ()
     try:
@@ -121,11 +128,15 @@ def _plan(
             lambda: checks.of_cluster(world, survey, wanted, back_by), CHECKS * within
         )
     except (RequorumError, OSError) as err:
-        more, pointed_out, kubernetes = [f"not everything was checked: {err}"], [], False
+        more, pointed_out, kubernetes = (
+            [Reason(code="checks-incomplete", text=f"not everything was checked: {err}")],
+            [],
+            False,
+        )
     cordon = kubernetes and (bool(wanted.drain) or not wanted.suspend)
     wanted = replace(wanted, cordon=cordon, drain=wanted.drain * cordon)
     made = procedure.shutdown_plan(survey, verdict, wanted, [*against, *more], run=run, tools=tools, ran=before.ran)
-    made = replace(made, warnings=(*made.warnings, *pointed_out, *beside))
+    made = add_warnings(made, *pointed_out, *beside)
     return Planned(survey=survey, verdict=verdict, plan=runbook.written_out(made))
 
 
@@ -262,33 +273,39 @@ def _hurried(planned: Planned, world: World, operator: Operator, deadline: float
             plan, world.connections, min(max(deadline - time.monotonic(), LEAST_REACH_SECONDS), machines.OFF_SECONDS)
         )
     report = _report(plan, journal)
-    return replace(
-        report,
-        safe=tuple(name for name in report.safe if name not in left),
-        left=(*report.left, *(PartLeft(host=name, why=reason) for name, reason in left.items())),
-        warnings=(*report.warnings, f"the plan was cut short: {why}"),
-        notes=(*report.notes, *["etcd is fenced where it was stopped: no boot starts it"] * plan.power.hold),
+    return add_warnings(
+        replace(
+            report,
+            safe=tuple(name for name in report.safe if name not in left),
+            left=(*report.left, *(PartLeft(host=name, why=reason) for name, reason in left.items())),
+            notes=(*report.notes, *["etcd is fenced where it was stopped: no boot starts it"] * plan.power.hold),
+        ),
+        Reason(code="shutdown-cut-short", text=f"the plan was cut short: {why}"),
     )
+
+
+def _doubts(certificate: PowerOff) -> list[Reason]:
+    return [Reason(code="shutdown-record-doubt", text=text) for text in certificate.doubts]
 
 
 def _already(planned: Planned) -> Shutdown:
     certificate = poweroff.in_force(planned.survey.members)
     assert certificate is not None
-    return replace(
+    updated = replace(
         _report(planned.plan, None),
         run=certificate.run,
         certificate=certificate,
         already=True,
-        warnings=(*planned.plan.warnings, *certificate.doubts),
         notes=tuple(f"{host.name} does not answer" for host in planned.survey.hosts if host.unreachable),
     )
+    return with_warnings(updated, (*reasons_of(planned.plan), *_doubts(certificate)))
 
 
 def _report(plan: Plan, journal: Journal | None) -> Shutdown:
     certificate = certify.STEP.of(journal) if journal else None
     said = power.outcomes(journal) if journal else []
     unsafe = {*plan.power.not_stopped, *plan.power.shared, *(journal.left_out if journal else ())}
-    return Shutdown(
+    report = Shutdown(
         run=plan.run,
         cluster=plan.cluster,
         certificate=certificate,
@@ -298,10 +315,13 @@ def _report(plan: Plan, journal: Journal | None) -> Shutdown:
             PartLeft(host=name, why="it was not stopped: its host was not reached, or not understood")
             for name in plan.power.not_stopped
         ),
-        warnings=(
-            *plan.warnings,
-            *(text for one in said for text in one.warnings),
-            *(certificate.doubts if certificate else ()),
-        ),
         notes=tuple(text for one in said for text in one.notes),
+    )
+    return with_warnings(
+        report,
+        (
+            *reasons_of(plan),
+            *(reason for one in said for reason in reasons_of(one)),
+            *(_doubts(certificate) if certificate else ()),
+        ),
     )

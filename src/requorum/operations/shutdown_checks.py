@@ -15,6 +15,7 @@ from requorum.operations.hosts import Where, World
 from requorum.procedures import shutdown as procedure
 from requorum.procedures.values import Power
 from requorum.proof.kubernetes import kubectl_for
+from requorum.reasons import Reason
 from requorum.survey import gather
 from requorum.survey.certificates import of_kubernetes
 from requorum.survey.evidence import DbEvidence, Survey
@@ -57,14 +58,17 @@ def other_clusters(world: World, survey: Survey, seconds: float) -> dict[str, li
     }
 
 
-def of_workers(at: Where, wanted: Power, back_by: datetime.date | None) -> list[str]:
+def of_workers(at: Where, wanted: Power, back_by: datetime.date | None) -> list[Reason]:
     """What speaks against it there, if they are to go off or a day is named: a kubelet cannot renew a certificate
     that has ended."""
     if not wanted.workers or not (wanted.poweroff or back_by):
         return []
     with hosts.connected({host.name: host.address for host in wanted.workers}, at) as ways:
         silent = hosts.absent(ways)
-        against = [f"the worker {name} cannot be reached: {why}" for name, why in silent.items()]
+        against = [
+            Reason(code="worker-unreachable", subject=name, text=f"the worker {name} cannot be reached: {why}")
+            for name, why in silent.items()
+        ]
         if back_by:
             names = [name for name in ways.names() if name not in silent]
             read = at_once(lambda name: of_kubernetes(ways[name]), names)
@@ -78,17 +82,13 @@ def _end_of(day: datetime.date) -> float:
 
 def of_cluster(
     world: World, survey: Survey, wanted: Power, back_by: datetime.date | None
-) -> tuple[list[str], list[str], bool]:
+) -> tuple[list[Reason], list[Reason], bool]:
     """What speaks against a shutdown, what is only pointed out, and whether Kubernetes can be told."""
     proof, fault, _ = check.compared(world, survey)
-    against, pointed_out = (
-        [
-            *filter(
-                None, [fault, f"alarm {', '.join(proof.alarms)}: requorum maintain" if proof and proof.alarms else ""]
-            )
-        ],
-        [*procedure.under_way(survey)],
-    )
+    against = [Reason(code="members-not-compared", text=fault)] if fault else []
+    if proof and proof.alarms:
+        against.append(Reason(code="alarm-active", text=f"alarm {', '.join(proof.alarms)}: requorum maintain"))
+    pointed_out = [*procedure.under_way(survey)]
     certificates = check.certificates_of(world, survey)
     if back_by:
         against += procedure.expiring(certificates, _end_of(back_by))
@@ -103,14 +103,29 @@ def of_cluster(
             pointed_out += objects.under_way(every, workloads)
             pointed_out += _unnamed(world, [node.name for node in every]) if wanted.poweroff else ()
         elif proof and (wanted.drain or wanted.kubeconfig):
-            against.append("--drain and --kubeconfig are for Kubernetes, and this etcd holds none under /registry")
+            against.append(
+                Reason(
+                    code="no-kubernetes",
+                    text="--drain and --kubeconfig are for Kubernetes, and this etcd holds none under /registry",
+                )
+            )
     except RequorumError as err:
-        against.append(f"no node is cordoned: {err.message}" + (f" ({err.hint})" if err.hint else ""))
+        text = f"no node is cordoned: {err.message}" + (f" ({err.hint})" if err.hint else "")
+        against.append(Reason(code="nodes-not-cordoned", text=text))
         return against, pointed_out, False
     return against, pointed_out, kubectl is not None
 
 
-def _unnamed(world: World, names: Sequence[str]) -> list[str]:
+def _unnamed(world: World, names: Sequence[str]) -> list[Reason]:
     known = {host.name.lower().partition(".")[0] for host in (*world.inventory.hosts, *world.inventory.workers)}
     others = objects.some([name for name in names if name.partition(".")[0] not in known])
-    return [f"only the inventory's hosts are switched off, and none of them is called {others}"] if others else []
+    return (
+        [
+            Reason(
+                code="nodes-not-in-inventory",
+                text=f"only the inventory's hosts are switched off, and none of them is called {others}",
+            )
+        ]
+        if others
+        else []
+    )

@@ -20,6 +20,7 @@ from requorum.operations.operator import Operator
 from requorum.procedures import gates, shutdown
 from requorum.procedures import startup as procedure
 from requorum.procedures.values import Plan, Power
+from requorum.reasons import Reason, merged, reasons_of, texts, with_warnings
 from requorum.reports.plan import Planned
 from requorum.reports.power import Startup
 from requorum.reports.runs import Recovery
@@ -41,6 +42,8 @@ KEPT_BACK = "Kubernetes is left as it is until the main cluster is back: its sta
 class NotStarted(Refused):
     """the disks do not allow it"""
 
+    default_code = "startup-unsafe"
+
     def __init__(self, why: str, judged: SurveyAndVerdict, called: str) -> None:
         forced = "; if that was done on purpose: requorum startup --force passes over the certificate"
         hint = "requorum survey --verify says what to type, and what would be lost; after that, requorum startup does the rest"
@@ -59,7 +62,7 @@ class _Found:
     named: Sequence[str]
     before: earlier.Earlier
     decision: procedure.Decision
-    clocks: Sequence[str]
+    clocks: Sequence[Reason]
     notes: Sequence[str]
 
 
@@ -137,6 +140,7 @@ def _gate_later(plan: Plan, survey: Survey) -> None:
     if last and last.run != plan.run and last.serial >= plan.power.serial:
         raise Refused(
             f"{last.by} has shut the cluster down since, in run {last.run}",
+            code="shut-down-since",
             changed=UNCHANGED,
             hint="if that is to end too: requorum startup",
         )
@@ -197,10 +201,13 @@ def _start(
             found = _judge(world, wanted, off, tell, take_over=take_over)
             return _start(world, found, operator, wanted, off, tell, take_over=take_over, looks=looks - 1)
         rest = _after(recovery, world, operator, wanted, off)
-        said = [text for text in recovery.warnings if text != poweroff.left_cordoned(judged.survey)]
-        return replace(
-            rest, found=decision.why, recovery=recovery, warnings=tuple(dict.fromkeys((*said, *rest.warnings)))
+        said = [reason for reason in reasons_of(recovery) if reason.code != "nodes-cordoned"]
+        updated = replace(
+            rest,
+            found=decision.why,
+            recovery=recovery,
         )
+        return with_warnings(updated, merged(said, reasons_of(rest)))
     run, tools = plans.new_run() + STARTUP, world.programs.folder if world.programs else ""
     stopped = neighbours(world.inventory).keys() - shutdown_checks.other_clusters(world, survey, COMING_SECONDS).keys()
     main = world.inventory.main
@@ -208,20 +215,28 @@ def _start(
     plan = procedure.startup_plan(
         judged.survey, judged.verdict, decision, wanted, run=run, tools=tools, ran=found.before.ran
     )
-    warnings = [*plan.warnings, *found.clocks, *shutdown.expiring(check.certificates_of(world, survey), time.time())]
+    warnings = [*reasons_of(plan), *found.clocks, *shutdown.expiring(check.certificates_of(world, survey), time.time())]
     warnings += [
-        f"{name} was left out: type requorum startup again when it is back"
+        Reason(
+            code="host-left-out", subject=name, text=f"{name} was left out: type requorum startup again when it is back"
+        )
         for name in off
         if name in world.connections.names()
     ]
     warnings += [
-        f"the cluster {name} is on these hosts too, and does not run: requorum startup --cluster {name}"
+        Reason(
+            code="cluster-not-started",
+            subject=name,
+            text=f"the cluster {name} is on these hosts too, and does not run: requorum startup --cluster {name}",
+        )
         for name in sorted(() if main else stopped)
     ]
-    plan = replace(
-        plan,
-        warnings=tuple(warnings),
-        powered_off=tuple(name for name in found.named if name in judged.verdict.unsurveyed),
+    plan = with_warnings(
+        replace(
+            plan,
+            powered_off=tuple(name for name in found.named if name in judged.verdict.unsurveyed),
+        ),
+        warnings,
     )
     planned = Planned(survey=judged.survey, verdict=judged.verdict, plan=runbook.written_out(plan))
     operator.show(planned)
@@ -268,17 +283,20 @@ def _surveyed(world: World, off: Sequence[str], tell: Callable[[str], object]) -
     return survey
 
 
-def _clocks(world: World, survey: Survey, *, force: bool) -> tuple[list[str], list[str]]:
+def _clocks(world: World, survey: Survey, *, force: bool) -> tuple[list[Reason], list[str]]:
     """Warnings and notes; raises Refused for a wrong clock while nothing runs by it yet."""
     names = [host.name for host in survey.hosts]
     services = dict(zip(names, at_once(lambda name: machine.time_service(world.connections[name]), names), strict=True))
     wrong = [
-        f"{name}: {why} ({services[name].says or 'no time service answers'})"
+        Reason(
+            code="clock-wrong", subject=name, text=f"{name}: {why} ({services[name].says or 'no time service answers'})"
+        )
         for name, why in procedure.wrong_clocks(survey).items()
     ]
     if wrong and not force and not gates.living(survey):
         raise Refused(
-            f"certificates, tokens and leases would go by a wrong time: {'; '.join(wrong)}",
+            f"certificates, tokens and leases would go by a wrong time: {'; '.join(texts(wrong))}",
+            code="clock-wrong",
             changed=UNCHANGED,
             hint="set it (chronyc makestep, or date -s), then type the command again; if it is right after all: --force",
         )
@@ -288,7 +306,12 @@ def _clocks(world: World, survey: Survey, *, force: bool) -> tuple[list[str], li
 
 def _gate_obstacles(world: World, survey: Survey, names: Sequence[str]) -> None:
     if found := [*procedure.obstacles(survey, names), *_lost_addresses(world, survey, names)]:
-        raise Refused("; ".join(found), changed=UNCHANGED, hint="put that right, then type the command again")
+        raise Refused(
+            "; ".join(found),
+            code="start-blocked",
+            changed=UNCHANGED,
+            hint="put that right, then type the command again",
+        )
 
 
 def _lost_addresses(world: World, survey: Survey, names: Sequence[str]) -> Iterator[str]:
@@ -307,7 +330,7 @@ def _lost_addresses(world: World, survey: Survey, names: Sequence[str]) -> Itera
 def _report(journal: Journal, notes: Sequence[str]) -> Startup:
     plan, said = journal.plan, power.outcomes(journal)
     back, nodes = prove_return.STEP.of(journal) or prove_return.Back(), uncordon.STEP.of(journal) or power.Outcome()
-    return Startup(
+    report = Startup(
         run=plan.run,
         cluster=plan.cluster,
         found=plan.summary,
@@ -316,11 +339,14 @@ def _report(journal: Journal, notes: Sequence[str]) -> Startup:
         proof=back.proof,
         uncordoned=nodes.done,
         left_cordoned=nodes.left,
-        warnings=(
-            *plan.warnings,
-            *(text for one in said for text in one.warnings),
+        notes=(*notes, *(text for one in said for text in one.notes)),
+    )
+    return with_warnings(
+        report,
+        (
+            *reasons_of(plan),
+            *(reason for one in said for reason in reasons_of(one)),
             *recover.not_ready(journal),
             *pin_images.warnings(journal),
         ),
-        notes=(*notes, *(text for one in said for text in one.notes)),
     )

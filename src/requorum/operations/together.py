@@ -41,19 +41,24 @@ def recover_all(
             err.hint = "; ".join(filter(None, [err.hint, "each cluster can be recovered by itself: --cluster NAME"]))
             raise
     if not planned:
-        raise Refused("nothing to recover: every cluster serves", changed="nothing was changed")
+        raise Refused(
+            "nothing to recover: every cluster serves", code="nothing-to-recover", changed="nothing was changed"
+        )
     for found, _ in planned:
         operator.show(found)
         operator.gate_name(found.plan.cluster)
         operator.gate_outage(found.plan)
     journals: list[tuple[Journal, World]] = []
+    current = ""
     try:
         for found, world in planned[1:]:
             journals.append((recover.begun(found, world.connections), world))
+            current = found.plan.run
             recover.carry_out(journals[-1][0], world.programs, operator, fresh=True, until="fence")
         found, world = planned[0]
         journals.insert(0, (recover.begun(found, world.connections), world))
         for number, (journal, world) in enumerate(journals, 1):
+            current = journal.plan.run
             behind = [later.plan.run for later, _ in journals[number:]]
             done = recover.carry_out(journal, world.programs, operator, fresh=number == 1, behind=behind)
             if done is not None:
@@ -63,7 +68,7 @@ def recover_all(
         ways = [
             f"{plan.cluster} is fenced: requorum resume {plan.run} goes on with it, requorum rollback {plan.run} takes it back"
             for plan in fenced
-            if plan.run not in err.hint
+            if plan.run != current or not isinstance(err, StoppedMidway)  # that error has the commands for its own run
         ]
         err.hint = "; ".join(filter(None, [err.hint, *ways]))
         raise

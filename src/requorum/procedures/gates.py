@@ -5,6 +5,7 @@ from collections.abc import Sequence
 
 from requorum.errors import NoSource, Refused, Unreachable, UsageError
 from requorum.procedures import ahead
+from requorum.reasons import Reason
 from requorum.survey.codes import HOLDS_NOTHING
 from requorum.survey.evidence import LiveEvidence, MemberEvidence, Survey, Unknown
 from requorum.verdict import around, hazards, values
@@ -17,6 +18,8 @@ from requorum.verdict.words import loss_text, who_leads
 class NothingToRecover(Refused):
     """a quorum serves"""
 
+    default_code = "nothing-to-recover"
+
 
 def pass_all(
     survey: Survey, verdict: Verdict, powered_off: Sequence[str], source_id: str = "", without: Sequence[str] = ()
@@ -26,15 +29,19 @@ def pass_all(
     A source that the operator names decides what the disks leave undecided; it opens no other gate.
     """
     if verdict.refusal:
-        raise Refused(verdict.refusal, hint=verdict.refusal_hint)
+        raise Refused(verdict.refusal, code=verdict.refusal_code, hint=verdict.refusal_hint)
     if source_id and verdict.rebuild_refusal:
-        raise Refused(verdict.rebuild_refusal, hint=verdict.rebuild_hint)
+        raise Refused(verdict.rebuild_refusal, code=verdict.rebuild_refusal_code, hint=verdict.rebuild_hint)
     _gate_living(survey, verdict)
     if verdict.kind == values.UNDECIDED and not source_id:
-        raise Refused(verdict.summary, hint="; else ".join(filter(None, (_read_first(survey), how_to_decide(verdict)))))
+        raise Refused(
+            verdict.summary,
+            code="undecided",
+            hint="; else ".join(filter(None, (_read_first(survey), how_to_decide(verdict)))),
+        )
     why, hint = around.v2_refusal(survey)
     if why and verdict.kind == values.REBUILD and not source_id:
-        raise Refused(why, hint=hint)
+        raise Refused(why, code="v2-keys", hint=hint)
     if not survey.members:
         raise UsageError("no member is named: there is nobody to recover", hint="name the members in the inventory")
     _gate_without(survey, without)
@@ -90,6 +97,7 @@ def _gate_living(survey: Survey, verdict: Verdict) -> None:
     if alive and kept:
         raise Refused(
             f"{', '.join(alive)} {'serves' if len(alive) == 1 else 'serve'}, but {'; '.join(kept)}",
+            code="stopped-disk-ahead",
             hint=f"you decide which side is right: nothing is replaced or restored before that; {fence_first(verdict)}: "
             f"every disk is read in full then",
         )
@@ -98,6 +106,7 @@ def _gate_living(survey: Survey, verdict: Verdict) -> None:
     if alive:
         raise Refused(
             f"{who_leads(alive)}: a recovery stops nothing that lives ({verdict.summary})",
+            code="cluster-live",
             hint=f"look at what it serves: requorum check; {fence_first(verdict)}",
         )
 
@@ -127,6 +136,7 @@ def one_disk_each(survey: Survey) -> None:
             raise Refused(
                 f"{other.name} and {member.name} have one data dir: {other.data_dir} and {member.data_dir} lead to the same "
                 f"files",
+                code="shared-data-dir",
                 hint="give one of them a data dir of its own in its configuration (an empty one will do), then plan again",
             )
         seen |= dict.fromkeys(member.disk, member)
@@ -137,12 +147,14 @@ def _gate_without(survey: Survey, names: Sequence[str]) -> None:
     if names and len(names) >= majority(len(survey.members)):
         raise Refused(
             f"without {', '.join(names)} too few members are left: nothing would keep those from forming a cluster of their own",
+            code="too-few-members",
             hint="name fewer with --without, and mend the disks of the rest first",
         )
     for member in survey.members:
         if member.name in names and not isinstance(member.process, Unknown) and member.process.running:
             raise Refused(
                 f"{member.name}'s etcd runs, and nothing would stop it (--without {member.name})",
+                code="member-running",
                 hint="stop it by hand, then plan again",
             )
 
@@ -155,17 +167,25 @@ def _gate_configured(survey: Survey, without: Sequence[str]) -> None:
             raise Refused(
                 f"{member.host} cannot be reached, and {member.name} may be alive there: it could form a cluster of its "
                 f"own ({silent.get(member.host) or 'no answer'})",
+                code="member-unreachable",
                 hint=f"bring it back (--wait 10m waits for it), or, if it is certainly off: --powered-off {member.host}",
             )
         if isinstance(member.config, Unknown):
             raise Refused(
                 f"{member.name}: {member.config.unknown}",
+                code="config-unknown",
                 hint="put its configuration right (its disk may be empty), or, where it is no member: requorum.yaml without it",
             )
         if isinstance(member.deployment, Unknown):
-            raise Refused(f"{member.name}: {member.deployment.unknown}", hint="describe it in an inventory")
+            raise Refused(
+                f"{member.name}: {member.deployment.unknown}",
+                code="deployment-unknown",
+                hint="describe it in an inventory",
+            )
         if isinstance(member.place, Unknown):
-            raise Refused(f"{member.name}: {member.place.unknown}", hint="put that right, then plan again")
+            raise Refused(
+                f"{member.name}: {member.place.unknown}", code="layout-unknown", hint="put that right, then plan again"
+            )
         if member.name in without:
             continue
         if member.place.obstacle:
@@ -173,17 +193,21 @@ def _gate_configured(survey: Survey, without: Sequence[str]) -> None:
             on = f"; or go on with the others{read}: --without {member.name}"
             enough = len(without) + 1 < majority(len(survey.members))
             raise Refused(
-                f"{member.name}: {member.place.obstacle}", hint=f"{member.place.remedy}{on if enough else ''}"
+                f"{member.name}: {member.place.obstacle}",
+                code="layout-obstacle",
+                hint=f"{member.place.remedy}{on if enough else ''}",
             )
         if own := [name for name in member.unresolved if name in hazards.reached_at(survey)]:
             raise Refused(
                 f"{member.host}: {', '.join(own)} does not resolve there: the members could not find each other",
+                code="unresolved-name",
                 hint="let the names resolve on the hosts first (/etc/hosts, or the name server): it changes no data",
             )
         for level, text in certificate_faults(member):
             if level == "danger":
                 raise Refused(
                     f"{member.host}: {text}; etcd could not serve after a recovery",
+                    code="certificate-invalid",
                     hint="renew it, or put the clock right, first: it changes no data",
                 )
 
@@ -195,6 +219,7 @@ def _gate_unsurveyed(verdict: Verdict, powered_off: Sequence[str]) -> None:
         names = ", ".join(open_)
         raise Refused(
             f"{names} voted in this cluster and was not surveyed: it could be alive, and could form a cluster of its own",
+            code="member-not-surveyed",
             hint="add it to the inventory, or say --powered-off NAME for each member that is certainly off",
         )
 
@@ -214,9 +239,11 @@ def choose(survey: Survey, verdict: Verdict, source_id: str, powered_off: Sequen
 
 def gate_no_source(survey: Survey, verdict: Verdict, powered_off: Sequence[str] = ()) -> None:
     """Raises what fits where there is no source: NoSource only where everything was read."""
-    refused = [finding.text for finding in verdict.findings if finding.text.startswith("refused")]
+    refused = [finding.text for finding in verdict.findings if finding.code == "snapshot-other-cluster"]
     if refused:
-        raise Refused(f"the snapshot is {refused[0]}", hint="give a snapshot of this cluster")
+        raise Refused(
+            f"the snapshot is {refused[0]}", code="snapshot-other-cluster", hint="give a snapshot of this cluster"
+        )
     off = [*powered_off, *(member.name for member in survey.members if not member.reachable)]
     if off:
         names = ", ".join(dict.fromkeys(off))
@@ -229,6 +256,7 @@ def gate_no_source(survey: Survey, verdict: Verdict, powered_off: Sequence[str] 
     if unread:
         raise Refused(
             f"nothing that could be read can be rebuilt from; not read was: {'; '.join(unread)}",
+            code="disks-not-read",
             hint="keep these disks as they are; make them readable (run as root, copy them off a failing disk) and plan "
             "again, or give a snapshot: --snapshot FILE",
             changed="nothing was changed",
@@ -236,7 +264,7 @@ def gate_no_source(survey: Survey, verdict: Verdict, powered_off: Sequence[str] 
     bad = [
         f"{finding.subject}: {finding.text}"
         for finding in verdict.findings
-        if finding.text.startswith("cannot be used")
+        if finding.code in ("snapshot-unreadable", "snapshot-damaged")
     ]
     raise NoSource("; ".join([verdict.summary, *bad]), hint="look for another snapshot: --snapshot FILE")
 
@@ -260,23 +288,35 @@ def unread_parts(survey: Survey) -> tuple[str, ...]:
     return tuple(out)
 
 
-def chosen_against(verdict: Verdict, source: Source) -> tuple[str, ...]:
+def chosen_against(verdict: Verdict, source: Source) -> tuple[Reason, ...]:
     """What it means that the operator named a source: warnings, where it is not what the disks would have chosen."""
     out = []
     if verdict.kind == values.UNDECIDED:
         out.append(
-            f"the disks do not tell which of them is right: you chose {source.id}, and what only the others hold is given "
-            f"up ({verdict.summary})"
+            Reason(
+                code="source-chosen-undecided",
+                subject=source.id,
+                text=f"the disks do not tell which of them is right: you chose {source.id}, and what only the others hold is "
+                f"given up ({verdict.summary})",
+            )
         )
     best = verdict.sources[0]
     if verdict.kind == values.START_AS_IS and verdict.start is not None:
         out.append(
-            f"you chose to rebuild from {source.id}, which comes to revision {source.revision}: a start as is would keep "
-            f"the cluster as it was, at revision {verdict.start.revision} or later"
+            Reason(
+                code="source-chosen-over-start",
+                subject=source.id,
+                text=f"you chose to rebuild from {source.id}, which comes to revision {source.revision}: a start as is would "
+                f"keep the cluster as it was, at revision {verdict.start.revision} or later",
+            )
         )
     elif best.id != source.id:
         out.append(
-            f"you chose {source.id}, which comes to revision {source.revision}: {best.id} would come to revision "
-            f"{best.revision} ({loss_text(best.loss)})"
+            Reason(
+                code="source-chosen-over-best",
+                subject=source.id,
+                text=f"you chose {source.id}, which comes to revision {source.revision}: {best.id} would come to revision "
+                f"{best.revision} ({loss_text(best.loss)})",
+            )
         )
     return tuple(out)

@@ -9,7 +9,12 @@ from dataclasses import dataclass, replace
 
 from requorum.procedures import make
 from requorum.procedures.values import MemberRole, Phase, Plan, PlanKind
-from requorum.verdict.values import Source
+from requorum.reasons import Reason, merged, reasons_of, with_warnings
+from requorum.verdict.values import Finding, Source
+from requorum.warning_codes import WarningCode
+
+_NOT_SEEN_AGAIN: tuple[WarningCode, ...] = ("control-plane-not-stopped", "unspecified")
+"""Warnings that stay in force although the last look does not repeat them. One without a code may be about anything."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -39,7 +44,9 @@ class Decision:
     first: tuple[str, ...]
     roles: tuple[Role, ...]
     warnings: tuple[str, ...]
+    warning_reasons: tuple[Reason, ...] = ()
     dangers: tuple[str, ...]
+    danger_findings: tuple[Finding, ...] = ()
     named: bool
     weaker: tuple[str, ...] = ()
     witnesses: tuple[str, ...] = ()
@@ -62,9 +69,9 @@ def decision(agreed: Plan, now: Plan, weaker: tuple[str, ...] = (), witnesses: t
     ``witnesses`` are the members whose dbs must hold what the source holds. What could not be stopped is known from before
     only: the last look is at the members alone.
     """
-    kept = [warning for warning in agreed.warnings if make.NOT_STOPPED in warning and warning not in now.warnings]
+    kept = [reason for reason in reasons_of(agreed) if reason.code in _NOT_SEEN_AGAIN]
     left_out = [member for member in agreed.members if member.role == "left out"]
-    return Decision(
+    decided = Decision(
         kind=now.kind,
         summary=now.summary,
         proof=now.proof,
@@ -80,12 +87,14 @@ def decision(agreed: Plan, now: Plan, weaker: tuple[str, ...] = (), witnesses: t
             Role(member=member.name, role=member.role, why=member.why, rejoins=member.rejoins)
             for member in (*now.members, *left_out)
         ),
-        warnings=(*kept, *now.warnings),
+        warnings=(),
         dangers=now.dangers or (),
+        danger_findings=now.danger_findings,
         named=now.named,
         weaker=weaker,
         witnesses=witnesses,
     )
+    return with_warnings(decided, merged(kept, reasons_of(now)))
 
 
 def in_force(agreed: Plan, seen: LastLook) -> Plan:
@@ -118,10 +127,11 @@ def decided_on(agreed: Plan, decided: Decision) -> Plan:
         loss_at_most=decided.loss_at_most,
         unproven=decided.unproven,
         first=decided.first,
-        warnings=decided.warnings,
         dangers=decided.dangers,
+        danger_findings=decided.danger_findings,
         named=decided.named,
     )
+    plan = with_warnings(plan, reasons_of(decided))
     return replace(plan, phases=_phases(agreed, plan))
 
 

@@ -8,19 +8,17 @@ from requorum.errors import Refused
 from requorum.etcd.versions import minor_of, numbers
 from requorum.procedures import gates, rejoining
 from requorum.procedures.values import Phase, Plan, PlanHost, PlanMember, Step, StepKind, images_of
+from requorum.reasons import Reason, add_warnings, reasons_of, with_warnings
 from requorum.survey.evidence import Binaries, DbEvidence, MemberConfig, MemberEvidence, Place, Survey, Unknown
 from requorum.verdict import around, poweroff, values, versions
 from requorum.verdict.basis import start_loss
 from requorum.verdict.identity import identities
 from requorum.verdict.values import Source, Verdict
 
-UNPROVEN = "that nothing else was lost is not proven"
 FULL = (
     "a db has used up its quota, and etcd refuses every write: once the members serve, their history is compacted, the dbs are "
     "defragmented, and where that is not enough the quota is raised"
 )
-NOT_STOPPED = "what runs there is not stopped"
-"""How the two warnings are known again that other parts ask for."""
 
 
 @around.half_done_first
@@ -50,10 +48,21 @@ def make_plan(
     survey = replace(survey, members=tuple(member for member in survey.members if member.name not in without))
     plan = _made(survey, verdict, run, tools, powered_off, source_id, named)
     left = tuple(
-        f"{member.name} takes no part ({member.why}): once it is well again, requorum member replace {member.name} adds it"
+        Reason(
+            code="member-excluded",
+            subject=member.name,
+            text=f"{member.name} takes no part ({member.why}): once it is well again, "
+            f"requorum member replace {member.name} adds it",
+        )
         for member in only_read
     )
-    return replace(plan, only_read=only_read, warnings=(*plan.warnings, *left))
+    return add_warnings(
+        replace(
+            plan,
+            only_read=only_read,
+        ),
+        *left,
+    )
 
 
 def _why_out(member: MemberEvidence) -> str:
@@ -76,7 +85,13 @@ def _made(
     plan = _rebuild_plan(survey, verdict, source, run, tools, tuple(powered_off))
     if not (bool(source_id) if named is None else named):
         return plan
-    return replace(plan, named=True, warnings=(*gates.chosen_against(verdict, source), *plan.warnings))
+    return with_warnings(
+        replace(
+            plan,
+            named=True,
+        ),
+        (*gates.chosen_against(verdict, source), *reasons_of(plan)),
+    )
 
 
 def _tools(evidence: MemberEvidence, survey: Survey, folder: str, run: str) -> Binaries:
@@ -143,14 +158,20 @@ def _start_plan(survey: Survey, verdict: Verdict, run: str, tools: str, powered_
         replace(member, moved=member.name in moved, rejoins=rejoins.get(member.name, 0)) for member in members
     )
     warnings = tuple(
-        f"{name} stays fenced until it is replaced: {why}" for name, why in left.items() if name not in rejoins
+        Reason(code="member-stays-fenced", subject=name, text=f"{name} stays fenced until it is replaced: {why}")
+        for name, why in left.items()
+        if name not in rejoins
     )
     warnings += tuple(
-        f"{name} is off: replace it when it is back (requorum member replace {shlex.quote(name)})"
+        Reason(
+            code="member-off",
+            subject=name,
+            text=f"{name} is off: replace it when it is back (requorum member replace {shlex.quote(name)})",
+        )
         for name in verdict.unsurveyed
     )
     starting = [member for member in survey.members if member.name not in left]
-    warnings += tuple(f"{finding.subject}: {finding.text}" for finding in versions.upgrades(survey, starting))
+    warnings += _upgrades(survey, starting)
     unproven = verdict.basis.unproven if verdict.basis else ""
     warnings += unproven_warning(unproven)
     warnings += _lost_elsewhere(verdict)
@@ -160,24 +181,35 @@ def _start_plan(survey: Survey, verdict: Verdict, run: str, tools: str, powered_
         kind="start as is",
         first=verdict.start.first,
         least_revision=verdict.start.revision,
-        warnings=(*plan.warnings, *warnings),
         loss_at_most=start_loss(verdict.basis).at_most,
         unproven=unproven,
     )
-    return with_phases(plan, START)
+    return with_phases(add_warnings(plan, *warnings), START)
 
 
-def seen_warning(seen: int, revision: int) -> str:
-    """What a run ends with that does not come to a revision which the operator knows to have been served."""
-    return (
-        f"revision {seen} was served once, and this comes to revision {revision} only: {seen - revision} revisions that no "
-        f"surveyed disk shows are lost"
+def _upgrades(survey: Survey, members: Sequence[MemberEvidence]) -> tuple[Reason, ...]:
+    return tuple(
+        Reason(code="minor-upgrade", subject=finding.subject, text=f"{finding.subject}: {finding.text}")
+        for finding in versions.upgrades(survey, members)
     )
 
 
-def unproven_warning(unproven: str) -> tuple[str, ...]:
+def seen_warning(seen: int, revision: int) -> Reason:
+    """What a run ends with that does not come to a revision which the operator knows to have been served."""
+    return Reason(
+        code="seen-revision-lost",
+        text=f"revision {seen} was served once, and this comes to revision {revision} only: {seen - revision} revisions that no "
+        f"surveyed disk shows are lost",
+    )
+
+
+def unproven_warning(unproven: str) -> tuple[Reason, ...]:
     """What a run ends with where nobody can know whether more was lost."""
-    return (f"{UNPROVEN}: {unproven}",) if unproven else ()
+    return (
+        (Reason(code="loss-unproven", text=f"that nothing else was lost is not proven: {unproven}"),)
+        if unproven
+        else ()
+    )
 
 
 def _least_revision(survey: Survey, source: Source, bump: int) -> int:
@@ -192,9 +224,12 @@ def _least_revision(survey: Survey, source: Source, bump: int) -> int:
     return min([source.revision, *last]) + bump
 
 
-def _lost_elsewhere(verdict: Verdict) -> tuple[str, ...]:
+def _lost_elsewhere(verdict: Verdict) -> tuple[Reason, ...]:
     """What clients had written to another history than the one that goes on."""
-    return tuple(f"lost: {text}" for text in (verdict.basis.elsewhere if verdict.basis else ()))
+    return tuple(
+        Reason(code="divergent-writes-lost", text=f"lost: {text}")
+        for text in (verdict.basis.elsewhere if verdict.basis else ())
+    )
 
 
 def _rebuild_plan(
@@ -202,12 +237,16 @@ def _rebuild_plan(
 ) -> Plan:
     members = tuple(planned_member(member, "restore", "", survey, tools, run) for member in survey.members)
     warnings = [
-        f"{name} is off and no member of the rebuilt cluster: its old data cannot join it; when it is back, requorum "
-        f"member replace {name} adds it again"
+        Reason(
+            code="member-dropped",
+            subject=name,
+            text=f"{name} is off and no member of the rebuilt cluster: its old data cannot join it; when it is back, requorum "
+            f"member replace {name} adds it again",
+        )
         for name in verdict.unsurveyed
     ]
     if keys := around.v2_keys(survey):
-        warnings.append(f"{keys} are not carried over: no db holds them")
+        warnings.append(Reason(code="v2-keys-dropped", text=f"{keys} are not carried over: no db holds them"))
     bump = source.bump
     unproven = source.loss.unproven
     if not source.loss.known and not unproven:
@@ -218,12 +257,15 @@ def _rebuild_plan(
     if source.revision < survey.seen_revision:
         warnings.append(seen_warning(survey.seen_revision, source.revision))
     bench = _bench_host(survey, members, source)
-    warnings += [f"{finding.subject}: {finding.text}" for finding in versions.upgrades(survey, survey.members)]
+    warnings += _upgrades(survey, survey.members)
     if bump and not (survey.etcdutl_can_bump and bench.tools.can_bump):
         bump = 0
         warnings.append(
-            f"the revision is not raised with etcd {bench.tools.version} (from 3.5.10 on it is): restart every Kubernetes "
-            f"component, kubelets included, or their caches stay wrong"
+            Reason(
+                code="revision-not-bumped",
+                text=f"the revision is not raised with etcd {bench.tools.version} (from 3.5.10 on it is): restart every "
+                f"Kubernetes component, kubelets included, or their caches stay wrong",
+            )
         )
     plan = new_plan(survey, verdict, run, tools, members, powered_off)
     plan = replace(
@@ -236,12 +278,11 @@ def _rebuild_plan(
         least_revision=_least_revision(survey, source, bump),
         loss_at_most=source.loss.at_most,
         unproven=unproven,
-        warnings=(*plan.warnings, *warnings),
         proof=(*plan.proof, f"its revision is raised by {bump}, so that no client is given one twice")
         if bump
         else plan.proof,
     )
-    return with_phases(plan, REBUILD)
+    return with_phases(add_warnings(plan, *warnings), REBUILD)
 
 
 def new_plan(
@@ -254,7 +295,9 @@ def new_plan(
 ) -> Plan:
     if not tools:
         _gate_programs(members, survey)
-    return Plan(
+    cordoned = poweroff.left_cordoned(survey)
+    dangers = tuple(finding for finding in verdict.findings if finding.level == "danger")
+    plan = Plan(
         run=run,
         made=survey.at,
         cluster=verdict.cluster,
@@ -278,10 +321,9 @@ def new_plan(
         loss_at_most=0,
         powered_off=powered_off,
         phases=(),
-        warnings=(*_left_alone(survey), *filter(None, [poweroff.left_cordoned(survey)])),
-        dangers=tuple(
-            f"{finding.subject}: {finding.text}" for finding in verdict.findings if finding.level == "danger"
-        ),
+        warnings=(),
+        dangers=tuple(f"{finding.subject}: {finding.text}" for finding in dangers),
+        danger_findings=dangers,
         seen_revision=survey.seen_revision,
         full=any(_is_full(member) for member in survey.members),
         hosts=tuple(
@@ -289,6 +331,9 @@ def new_plan(
             for host in survey.hosts
             if not host.unreachable
         ),
+    )
+    return with_warnings(
+        plan, (*_left_alone(survey), *([Reason(code="nodes-cordoned", text=cordoned)] if cordoned else []))
     )
 
 
@@ -309,6 +354,7 @@ def _gate_programs(members: Sequence[PlanMember], survey: Survey) -> None:
         ]
         raise Refused(
             f"no host has programs of etcd that run: {'; '.join(why)}",
+            code="binaries-missing",
             changed="nothing was changed",
             hint=f"bring those of etcd {survey.etcd_version} along: --etcd-dir DIR",
         )
@@ -318,15 +364,20 @@ def _gate_programs(members: Sequence[PlanMember], survey: Survey) -> None:
             raise Refused(
                 f"{member.host}: etcd's programs are in the image {inside.image} alone, and requorum cannot take them out with "
                 f"the runtime at {inside.sealed_by}",
+                code="binaries-missing",
                 hint=f"bring the programs of etcd {inside.version or 'of that version'} along: --etcd-dir DIR",
             )
 
 
-def _left_alone(survey: Survey) -> tuple[str, ...]:
+def _left_alone(survey: Survey) -> tuple[Reason, ...]:
     """Hosts on which something that writes to etcd may run on, because it could not be stopped."""
     silent = [
-        f"{host.name}: {NOT_STOPPED} ({host.unreachable or host.fault}): restart its kube-apiserver, "
-        f"controller-manager and scheduler once the cluster is back, or what they remember stays wrong"
+        Reason(
+            code="control-plane-not-stopped",
+            subject=host.name,
+            text=f"{host.name}: what runs there is not stopped ({host.unreachable or host.fault}): restart its kube-apiserver, "
+            f"controller-manager and scheduler once the cluster is back, or what they remember stays wrong",
+        )
         for host in survey.hosts
         if (host.unreachable or host.fault) and "control-plane" in host.roles
     ]
@@ -346,6 +397,7 @@ def _bench_host(survey: Survey, members: Sequence[PlanMember], source: Source) -
         which = f" with etcd {minor}" if len(fitting) < len(members) else ""
         raise Refused(
             f"no member's host{which} has a Python: the source cannot be opened there",
+            code="no-python",
             hint="install python3 on one of them, or rebuild from copied data dirs: requorum rebuild DIR… -o FILE",
         )
     return next((member for member in able if member.name == source.member), _roomiest(able, source.host))

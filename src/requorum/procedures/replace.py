@@ -7,6 +7,7 @@ from requorum.errors import Refused, UsageError
 from requorum.procedures import ahead, gates
 from requorum.procedures.make import Outline, bring, new_plan, planned_member, with_images, with_phases
 from requorum.procedures.values import Plan, PlanMember
+from requorum.reasons import Reason, with_warnings
 from requorum.survey.compared import not_compared
 from requorum.survey.evidence import (
     DbEvidence,
@@ -39,6 +40,7 @@ def replace_plan(
         if member.name == name and (why := ahead.why(survey, member)):
             raise Refused(
                 f"{name} is not replaced: {why}",
+                code="stopped-disk-ahead",
                 hint=f"keep its disk, and decide which side is right; {gates.fence_first(verdict)}: every disk is read in "
                 f"full then; if its disk is to be given up: move its data dir aside, then replace it",
             )
@@ -53,9 +55,8 @@ def replace_plan(
     target = _target(survey, name, on, listed)
     _gate_quorum(listed, live, old, name)
     _gate(survey, listed, old, target, name, on, powered_off)
-    why, hint = hazards.refusal(survey, [target])
-    if why:
-        raise Refused(why, hint=hint)
+    if refusal := hazards.coded_refusal(survey, [target]):
+        raise Refused(refusal.text, code=refusal.code, hint=refusal.hint)
     assert isinstance(target.config, MemberConfig)
     if old is None:
         old = next((peer for peer in listed if set(peer.peer_urls) & set(target.config.peer_urls)), None)
@@ -64,14 +65,16 @@ def replace_plan(
     joins = [f"{peer.name}={url}" for peer in stay for url in peer.peer_urls if peer.name]
     joins += [f"{target.config.name}={url}" for url in urls]
     members.append(planned_member(target, "replace", why_down(survey, name), survey, tools, run))
-    plan = replace(
-        new_plan(survey, verdict, run, tools, tuple(members), tuple(powered_off)),
-        kind="replace member",
-        summary=f"replace {name}: {why_down(survey, name)}",
-        replaces=old.id if old else 0,
-        joins=",".join(joins),
-        warnings=(*_moved(name, on, target), *_unknown_disk(survey, name)),
-        least_revision=_revision(live),
+    plan = with_warnings(
+        replace(
+            new_plan(survey, verdict, run, tools, tuple(members), tuple(powered_off)),
+            kind="replace member",
+            summary=f"replace {name}: {why_down(survey, name)}",
+            replaces=old.id if old else 0,
+            joins=",".join(joins),
+            least_revision=_revision(live),
+        ),
+        (*_moved(name, on, target), *_unknown_disk(survey, name)),
     )
     return with_phases(plan, REPLACE)
 
@@ -99,36 +102,54 @@ def _removal(plan: Plan, name: str, old: Peer | None, listed: Sequence[Peer]) ->
         f"$(kubeadm init phase upload-certs --upload-certs | tail -1); then type the kubeadm join that it prints on the new host"
     )
     if old is None:
-        raise Refused(f"the cluster has no member {name} to remove, and only kubeadm can set its host up", hint=join)
-    plan = replace(
-        plan,
-        kind="replace member",
-        summary=f"remove {name}, whose host is lost",
-        lost=name,
-        replaces=old.id,
-        joins=",".join(
-            f"{peer.name}={url}" for peer in listed if peer is not old and peer.name for url in peer.peer_urls
+        raise Refused(
+            f"the cluster has no member {name} to remove, and only kubeadm can set its host up",
+            code="not-a-member",
+            hint=join,
+        )
+    plan = with_warnings(
+        replace(
+            plan,
+            kind="replace member",
+            summary=f"remove {name}, whose host is lost",
+            lost=name,
+            replaces=old.id,
+            joins=",".join(
+                f"{peer.name}={url}" for peer in listed if peer is not old and peer.name for url in peer.peer_urls
+            ),
         ),
-        warnings=(f"{name} is removed only, and the cluster is one member short until a host joins: {join}",),
+        (
+            Reason(
+                code="member-removed-only",
+                subject=name,
+                text=f"{name} is removed only, and the cluster is one member short until a host joins: {join}",
+            ),
+        ),
     )
     return with_phases(plan, REMOVE)
 
 
-def _unknown_disk(survey: Survey, name: str) -> tuple[str, ...]:
+def _unknown_disk(survey: Survey, name: str) -> tuple[Reason, ...]:
     """That what is set aside may be all that is left of something."""
     return tuple(
-        f"{name}: {KEEP_A_COPY}"
+        Reason(code="data-not-compared", subject=name, text=f"{name}: {KEEP_A_COPY}")
         for member in survey.members
         if member.name == name and not_compared(member, survey.untied)
     )
 
 
-def _moved(name: str, on: str, target: MemberEvidence) -> tuple[str, ...]:
+def _moved(name: str, on: str, target: MemberEvidence) -> tuple[Reason, ...]:
     """What is left to do where another host took the place."""
     if not on or target.name == name:
         return ()
     text = f"the other members' configuration still names {name} in initial-cluster: it only counts for a dir that is wiped"
-    return (f"{text}; write {target.name} there when you write it next",)
+    return (
+        Reason(
+            code="initial-cluster-outdated",
+            subject=name,
+            text=f"{text}; write {target.name} there when you write it next",
+        ),
+    )
 
 
 def _all(plan: Plan) -> tuple[PlanMember, ...]:
@@ -184,10 +205,15 @@ def _listed(live: Sequence[MemberEvidence]) -> tuple[Peer, ...]:
         raise Refused(
             "users and roles are in force: without a password the cluster does not tell who its members are, and requorum asks "
             "for none",
+            code="auth-enabled",
             hint="type etcdctl --user root member remove, and member add; then start that etcd on an empty data dir, with the "
             "settings that member add prints",
         )
-    raise Refused("no member that serves could be asked who the members are", hint="look first: requorum survey")
+    raise Refused(
+        "no member that serves could be asked who the members are",
+        code="members-unknown",
+        hint="look first: requorum survey",
+    )
 
 
 def _target(survey: Survey, name: str, on: str, listed: Sequence[Peer]) -> MemberEvidence:
@@ -234,11 +260,14 @@ def _gate_quorum(listed: Sequence[Peer], live: Sequence[MemberEvidence], old: Pe
     if len(serving) < majority(len(voters)):
         raise Refused(
             f"{len(serving)} of {len(voters)} voters serve, {majority(len(voters))} are needed to change the members",
+            code="no-quorum",
             hint="without quorum the cluster is recovered: requorum recover",
         )
     left = len(voters) - (1 if old is not None and not old.learner else 0)
     if left < 1 or len(serving) < majority(left):
-        raise Refused(f"without {name} {len(serving)} of {left} voters would serve: quorum would be lost")
+        raise Refused(
+            f"without {name} {len(serving)} of {left} voters would serve: quorum would be lost", code="quorum-at-risk"
+        )
 
 
 def _gate(
@@ -255,32 +284,44 @@ def _gate(
         names = ", ".join(peer.name or f"{peer.id:x}" for peer in others)
         raise Refused(
             f"{names} is a learner already, and etcd takes one at a time",
+            code="learner-exists",
             hint="let it be promoted, or remove it, first",
         )
     here = next((member for member in survey.members if member.name == name), None)
     if here is not None and serves(here) and not (would_not_restart(here) or _is_corrupt(survey, here, listed)):
-        raise Refused(f"{name} serves and has a leader: there is nothing to replace", hint=_NEVER)
+        raise Refused(
+            f"{name} serves and has a leader: there is nothing to replace", code="member-healthy", hint=_NEVER
+        )
     if not target.reachable or isinstance(target.config, Unknown) or isinstance(target.place, Unknown):
         why = next((part.unknown for part in (target.config, target.place) if isinstance(part, Unknown)), "unreachable")
         raise Refused(
-            f"{target.host} cannot take the new member: {why}", hint="put it right, or name another: --with HOST"
+            f"{target.host} cannot take the new member: {why}",
+            code="target-unusable",
+            hint="put it right, or name another: --with HOST",
         )
     if target.place.obstacle:
-        raise Refused(f"{target.host} cannot take the new member: {target.place.obstacle}", hint=target.place.remedy)
+        raise Refused(
+            f"{target.host} cannot take the new member: {target.place.obstacle}",
+            code="layout-obstacle",
+            hint=target.place.remedy,
+        )
     if target.place.wal_fixed:
         raise Refused(
             f"{target.host} cannot take the new member: its WAL dir {target.place.wal_dir} is a link or a mount, and an etcd "
             f"that begins empty removes it to make a folder of its own",
+            code="layout-obstacle",
             hint=f"let wal-dir in its configuration be a folder below it ({target.place.wal_dir}/wal), then try again",
         )
     if on and isinstance(target.live, LiveEvidence):
         raise Refused(
             f"{on} runs an etcd already, of cluster {target.live.cluster_id:x}",
+            code="member-running",
             hint="stop it, or name a host where none runs",
         )
     if on and here is not None and here.host != on and not here.reachable and name not in powered_off:
         raise Refused(
             f"{name}'s host {here.host} cannot be reached, and etcd may run there",
+            code="member-unreachable",
             hint=f"if it is certainly off: --powered-off {here.host}",
         )
 

@@ -8,6 +8,7 @@ from requorum.errors import Refused
 from requorum.procedures import make
 from requorum.procedures.replace import serves, would_not_restart
 from requorum.procedures.values import Plan, PlanHost, PlanMember, Power
+from requorum.reasons import Reason, add_warnings, texts, with_warnings
 from requorum.survey.evidence import Certificate, LiveEvidence, LogEvidence, MemberEvidence, Place, Survey, Unknown
 from requorum.survey.poweroff_values import PowerOff
 from requorum.verdict import poweroff, values
@@ -29,27 +30,51 @@ def understood(member: MemberEvidence) -> bool:
     return not any(isinstance(part, Unknown) for part in (member.config, member.deployment, member.place))
 
 
-def objections(survey: Survey, verdict: Verdict, powered_off: Collection[str]) -> Iterator[str]:
+def objections(survey: Survey, verdict: Verdict, powered_off: Collection[str]) -> Iterator[Reason]:
     """Why a shutdown could not promise that the cluster comes back as it is."""
     if verdict.kind != values.HEALTHY:
-        yield f"the cluster is not healthy: {verdict.summary}"
+        yield Reason(code="cluster-unhealthy", text=f"the cluster is not healthy: {verdict.summary}")
     for host in survey.hosts:
         if why := host.unreachable or host.fault:
-            yield f"what runs on {host.name} is not stopped: {why.removeprefix(f'{host.name}: ')}"
+            yield Reason(
+                code="host-not-stopped",
+                subject=host.name,
+                text=f"what runs on {host.name} is not stopped: {why.removeprefix(f'{host.name}: ')}",
+            )
     if all(member.reachable for member in survey.members):
         for name in verdict.unsurveyed:
             if name not in powered_off:
-                yield f"{name} is a member, and was not looked at: its etcd is not stopped"
+                yield Reason(
+                    code="member-not-stopped",
+                    subject=name,
+                    text=f"{name} is a member, and was not looked at: its etcd is not stopped",
+                )
     for member in survey.members:
         if member.reachable and not understood(member):
-            yield f"how {member.name} runs is not understood: its etcd is not stopped"
+            yield Reason(
+                code="member-not-stopped",
+                subject=member.name,
+                text=f"how {member.name} runs is not understood: its etcd is not stopped",
+            )
         if text := restart_fails(member, survey):
-            yield f"{member.name}: {text}"
+            yield Reason(code="restart-would-fail", subject=member.name, text=f"{member.name}: {text}")
         if not has_room(member):
-            yield f"{member.host} has no room for a snapshot beside {member.data_dir}, with {SPARE_BYTES >> 20} MiB to spare"
+            yield Reason(
+                code="no-space",
+                subject=member.host,
+                text=f"{member.host} has no room for a snapshot beside {member.data_dir}, with {SPARE_BYTES >> 20} MiB to spare",
+            )
     for name, urls in identities(survey).moved.items():
-        yield f"the others would look for {name} at {', '.join(urls)}, and its configuration has another peer URL"
-    yield from (f"{finding.subject}: {finding.text}" for finding in verdict.findings if finding.level == "danger")
+        yield Reason(
+            code="peer-url-changed",
+            subject=name,
+            text=f"the others would look for {name} at {', '.join(urls)}, and its configuration has another peer URL",
+        )
+    yield from (
+        Reason(code="danger-found", subject=finding.subject, text=f"{finding.subject}: {finding.text}")
+        for finding in verdict.findings
+        if finding.level == "danger"
+    )
 
 
 def restart_fails(member: MemberEvidence, survey: Survey) -> str:
@@ -62,20 +87,25 @@ def restart_fails(member: MemberEvidence, survey: Survey) -> str:
     return f"it runs, but would not start again ({why}): {way}"
 
 
-def running_beside(others: Mapping[str, Sequence[str]], power: Power) -> tuple[str, ...]:
+def running_beside(others: Mapping[str, Sequence[str]], power: Power) -> tuple[Reason, ...]:
     """A warning for each other cluster that runs on these hosts; raises Refused where they are to go off under it, unforced."""
     told = tuple(
-        f"the cluster {name} is on {', '.join(hosts)} too, and was not seen to be stopped: "
-        + (
-            "it goes off with them, uncertified"
-            if power.poweroff and power.force
-            else f"requorum shutdown --cluster {name}"
+        Reason(
+            code="cluster-not-stopped",
+            subject=name,
+            text=f"the cluster {name} is on {', '.join(hosts)} too, and was not seen to be stopped: "
+            + (
+                "it goes off with them, uncertified"
+                if power.poweroff and power.force
+                else f"requorum shutdown --cluster {name}"
+            ),
         )
         for name, hosts in others.items()
     )
     if told and power.poweroff and not power.force:
         raise Refused(
-            "; ".join(told),
+            "; ".join(texts(told)),
+            code="neighbor-running",
             changed="nothing was changed",
             hint="--cluster all shuts them all down first",
         )
@@ -91,8 +121,14 @@ def in_turn(plans: Sequence[Plan], passed_over: Sequence[str]) -> list[Plan]:
 
     *before, last = plans
     if passed_over:
-        warnings = (*last.warnings, *(f"not stopped: {why}" for why in passed_over))
-        last = replace(last, power=shared(last), warnings=warnings)
+        warnings = tuple(Reason(code="cluster-not-stopped", text=f"not stopped: {why}") for why in passed_over)
+        last = add_warnings(
+            replace(
+                last,
+                power=shared(last),
+            ),
+            *warnings,
+        )
     return [*(replace(plan, power=replace(shared(plan), poweroff=False)) for plan in before), last]
 
 
@@ -101,13 +137,17 @@ def has_room(member: MemberEvidence) -> bool:
     return not isinstance(member.place, Place) or member.place.free >= getattr(member.db, "total_size", 0) + SPARE_BYTES
 
 
-def expiring(certificates: Mapping[str, Sequence[Certificate]], before: float) -> Iterator[str]:
+def expiring(certificates: Mapping[str, Sequence[Certificate]], before: float) -> Iterator[Reason]:
     """Of each host the certificates that end before a time (seconds since 1970)."""
     for host, own in certificates.items():
         if ending := sorted((one.not_after, one.path) for one in own if not one.fault and one.not_after < before):
             day = datetime.datetime.fromtimestamp(ending[0][0], datetime.UTC).date()
             more = f" (and {len(ending) - 1} more)" if ending[1:] else ""
-            yield f"{host}: certificate {ending[0][1]} is valid until {day} only{more}: renew it"
+            yield Reason(
+                code="certificate-expiring",
+                subject=host,
+                text=f"{host}: certificate {ending[0][1]} is valid until {day} only{more}: renew it",
+            )
 
 
 def soon(now: float) -> float:
@@ -115,17 +155,26 @@ def soon(now: float) -> float:
     return now + EXPIRES_SOON_DAYS * 86400
 
 
-def under_way(survey: Survey) -> Iterator[str]:
+def under_way(survey: Survey) -> Iterator[Reason]:
     """What of etcd's a shutdown would interrupt, or put in force."""
     for member in survey.members:
         if isinstance(member.live, LiveEvidence) and member.live.next_at:
-            yield f"{member.name}'s configuration has changed since its start: it comes back at {member.live.next_at}"
+            yield Reason(
+                code="config-changed",
+                subject=member.name,
+                text=f"{member.name}'s configuration has changed since its start: it comes back at {member.live.next_at}",
+            )
     answers = [member.live for member in survey.members if isinstance(member.live, LiveEvidence)]
     peers = {peer for live in answers for peer in live.members}
     if joining := sorted({peer.name or f"{peer.id:x}" for peer in peers if peer.learner or not peer.name}):
-        yield f"a member change is under way: {', '.join(joining)} has not started, or does not vote yet"
+        yield Reason(
+            code="member-change-in-progress",
+            text=f"a member change is under way: {', '.join(joining)} has not started, or does not vote yet",
+        )
     if len(versions := sorted({live.version for live in answers})) > 1:
-        yield f"an upgrade may be under way: the members run etcd {', '.join(versions)}"
+        yield Reason(
+            code="upgrade-in-progress", text=f"an upgrade may be under way: the members run etcd {', '.join(versions)}"
+        )
 
 
 def is_down(survey: Survey, power: Power) -> bool:
@@ -159,7 +208,7 @@ def base_plan(
         for host in plan.hosts
     )
     members = tuple(make.planned_member(member, roles[member.name], "", survey, tools, run) for member in about)
-    return replace(plan, members=members, hosts=hosts, snapshots=(), warnings=(), full=False)
+    return with_warnings(replace(plan, members=members, hosts=hosts, snapshots=(), full=False), ())
 
 
 def _learns(member: MemberEvidence) -> bool:
@@ -180,7 +229,7 @@ def shutdown_plan(
     survey: Survey,
     verdict: Verdict,
     power: Power,
-    against: Sequence[str],
+    against: Sequence[Reason],
     *,
     run: str,
     tools: str,
@@ -190,7 +239,8 @@ def shutdown_plan(
     roles = {member.name: "keep" for member in survey.members if understood(member)}
     if not roles or (against and not power.force):
         raise Refused(
-            f"not shut down: {'; '.join(against) or 'no member was found'}",
+            f"not shut down: {'; '.join(texts(against)) or 'no member was found'}",
+            code="shutdown-unsafe",
             changed="nothing was changed",
             hint="requorum check says what helps; --powered-off HOST names a host that is off already; --force stops what can be "
             "stopped all the same, and it is then not certain that the cluster comes back by itself",
@@ -209,10 +259,9 @@ def shutdown_plan(
             certificate=_still_binding(survey),
             serial=last.serial + 1 if last else 1,
         ),
-        warnings=tuple(against),
         powered_off=verdict.unsurveyed,
     )
-    return make.with_phases(plan, SHUTDOWN)
+    return make.with_phases(with_warnings(plan, against), SHUTDOWN)
 
 
 def _still_binding(survey: Survey) -> PowerOff | None:

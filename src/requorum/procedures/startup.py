@@ -6,6 +6,7 @@ from typing import Literal
 
 from requorum.procedures import ahead, gates, make, shutdown
 from requorum.procedures.values import Plan, PlanHost, PlanMember, Power
+from requorum.reasons import Reason, with_warnings
 from requorum.survey.evidence import BY_HAND, LiveEvidence, LogEvidence, MemberEvidence, Survey, Unknown, is_power_run
 from requorum.verdict import hazards, poweroff, values, versions
 from requorum.verdict.brief import duration
@@ -59,7 +60,7 @@ def decide(survey: Survey, verdict: Verdict, *, interrupted: bool, forced: bool)
     if plain and certificate and all(poweroff.unchanged(member, certificate) for member in survey.members):
         level = len({(disk.term, disk.index, disk.revision) for disk in certificate.disks}) == 1
         # A recovery refuses a cluster with users; to one whose disks are all as they were, and alike, that does not matter.
-        users = verdict.refusal.startswith("users and roles") and not any(map(why_not, survey.members))
+        users = verdict.refusal_code == "auth-enabled" and not any(map(why_not, survey.members))
         if whole or (users and level and not verdict.unsurveyed and not (verdict.differences or survey.forks)):
             which = f"the disks of {', '.join(everybody)} are" if verdict.unsurveyed else "every disk is"
             why = (
@@ -178,21 +179,29 @@ def startup_plan(
     plan = shutdown.base_plan(survey, verdict, roles, run, tools, ran)
     apart = {member.host for member in survey.members if member.name in left}
     ends = {member.log.last for member in survey.members if isinstance(member.log, LogEvidence)}
-    plan = replace(
-        plan,
-        kind="startup",
-        summary=decision.why,
-        power=replace(power, certificate=certificate),
-        hosts=tuple(host for host in plan.hosts if host.name not in apart),
-        first=verdict.start.first if verdict.start and len(ends) > 1 else (),
-        least_revision=max(verdict.start.revision if verdict.start else 0, certificate.revision if certificate else 0),
-        warnings=(
+    plan = with_warnings(
+        replace(
+            plan,
+            kind="startup",
+            summary=decision.why,
+            power=replace(power, certificate=certificate),
+            hosts=tuple(host for host in plan.hosts if host.name not in apart),
+            first=verdict.start.first if verdict.start and len(ends) > 1 else (),
+            least_revision=max(
+                verdict.start.revision if verdict.start else 0, certificate.revision if certificate else 0
+            ),
+        ),
+        (
             *(
-                f"{name} and its host were not started ({why}): requorum survey says whether to type requorum member replace "
-                f"{name}; then requorum startup again"
+                Reason(
+                    code="member-not-started",
+                    subject=name,
+                    text=f"{name} and its host were not started ({why}): requorum survey says whether to type "
+                    f"requorum member replace {name}; then requorum startup again",
+                )
                 for name, why in left.items()
             ),
-            *poweroff.odd_copies(survey),
+            *(Reason(code="shutdown-record-ignored", text=text) for text in poweroff.odd_copies(survey)),
         ),
     )
     return make.with_phases(plan, STARTUP)

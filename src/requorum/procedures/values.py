@@ -4,9 +4,10 @@ from collections.abc import Collection
 from dataclasses import dataclass
 from typing import Literal
 
+from requorum.reasons import Reason
 from requorum.survey.evidence import HERE, Address, Binaries, ControlPod, Deployment, MemberConfig, Place, Service
 from requorum.survey.poweroff_values import PowerOff
-from requorum.verdict.values import Source
+from requorum.verdict.values import Finding, Source
 
 StepKind = Literal[
     "lock",
@@ -174,6 +175,8 @@ class Plan:
     the operator knows to have been served. ``full``: a db has used up its quota, so room is made before the end.
 
     ``lost`` names a member that a replacement only removes, because kubeadm adds its successor: none is ``replaced`` then.
+
+    ``warning_reasons`` and ``danger_findings`` give the code and the subject of each of ``warnings`` and ``dangers``.
     """
 
     schema: Literal["requorum/Plan/v1"] = "requorum/Plan/v1"
@@ -198,12 +201,14 @@ class Plan:
     first: tuple[str, ...] = ()
     phases: tuple[Phase, ...]
     warnings: tuple[str, ...]
+    warning_reasons: tuple[Reason, ...] = ()
     hosts: tuple[PlanHost, ...] = ()
     replaces: int = 0
     joins: str = ""
     named: bool = False
     unproven: str = ""
     dangers: tuple[str, ...] | None = None
+    danger_findings: tuple[Finding, ...] = ()
     seen_revision: int = 0
     only_read: tuple[PlanMember, ...] = ()
     full: bool = False

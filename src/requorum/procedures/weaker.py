@@ -3,15 +3,17 @@
 Whatever is named here was not agreed to: it is asked about again, or, where nobody can be asked, refused.
 """
 
-import re
+from collections import Counter
 
 from requorum.procedures.values import Plan
+from requorum.reasons import reasons_of
+from requorum.verdict.values import Finding
 from requorum.verdict.words import loss_text
+from requorum.warning_codes import WarningCode
 
 _RANK = {"start as is": 0, "rebuild": 1}
-_NUMBERS = re.compile(r"[0-9]+")
-_OWN = re.compile(r"\.(requorum|fenced)-[0-9]{8}-[0-9]{6}-[0-9a-z]+")
-"""What a run's own fence adds to the name of a configuration file: the setting in it is the same."""
+_COMPARED_ELSEWHERE: tuple[WarningCode, ...] = ("loss-unproven", "member-stays-fenced")
+"""Warnings that only repeat a field of the plan, which is compared by itself."""
 
 
 def weaker(agreed: Plan, now: Plan) -> tuple[str, ...]:
@@ -88,33 +90,33 @@ def _members(agreed: Plan, now: Plan) -> tuple[str, ...]:
 
 
 def _warnings(agreed: Plan, now: Plan) -> tuple[str, ...]:
-    """Warnings of a kind that was not there before. Those of a lost proof, and of members that stay fenced, are told by
-    the fields that they come from."""
-    before = {_kind_of(warning) for warning in agreed.warnings}
-    own = ("that nothing else was lost is not proven", "stays fenced until it is replaced")
+    """Return the warnings that were not agreed to. One without a code is always new."""
+    before, after = (Counter(reason.key for reason in reasons_of(plan)) for plan in (agreed, now))
     return tuple(
-        warning
-        for warning in now.warnings
-        if _kind_of(warning) not in before and not any(words in warning for words in own)
+        reason.text
+        for reason in reasons_of(now)
+        if reason.code not in _COMPARED_ELSEWHERE
+        and (reason.code == "unspecified" or after[reason.key] > before[reason.key])
     )
 
 
 def _dangers(agreed: Plan, now: Plan) -> tuple[str, ...]:
-    """Findings of danger of a kind that was not there before; a plan of an earlier version did not write them down. What is
-    wrong with a disk that is not used, and was not to be, is no less than was agreed to."""
+    """Return the dangers that were not agreed to, except on disks that neither plan uses.
+
+    Plans of 0.1.0 did not record dangers, so none counts as new there.
+    """
     if agreed.dangers is None:
         return ()
-    before = {_kind_of(danger) for danger in agreed.dangers}
+    before, after = (Counter(map(_key, plan.danger_findings)) for plan in (agreed, now))
     fenced = {member.name for member in agreed.members if member.role == "leave fenced"}
     unused = {member.name for member in now.members if member.role == "leave fenced"} & fenced
     return tuple(
-        f"danger: {danger}"
-        for danger in now.dangers or ()
-        if _kind_of(danger) not in before and danger.partition(": ")[0] not in unused
+        f"danger: {danger.subject}: {danger.text}"
+        for danger in now.danger_findings
+        if danger.subject not in unused and (not danger.code or after[_key(danger)] > before[_key(danger)])
     )
 
 
-def _kind_of(text: str) -> str:
-    """A warning without what may change from one look to the next: its numbers, and the reason behind its second colon."""
-    subject, _, rest = _OWN.sub("", text).partition(": ")
-    return _NUMBERS.sub("#", f"{subject}: {rest.partition(': ')[0]}")
+def _key(danger: Finding) -> tuple[str, str, str]:
+    """Return what identifies a danger when its numbers, paths or wording change. Settings share a code and differ by name."""
+    return danger.code, danger.subject, danger.name if danger.code == "hazardous-setting" else ""

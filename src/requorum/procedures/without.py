@@ -8,6 +8,7 @@ from collections.abc import Collection, Mapping
 from dataclasses import replace
 
 from requorum.procedures.values import Plan, PlanMember
+from requorum.reasons import Reason, merged, reasons_of, with_warnings
 
 
 def without(plan: Plan, hosts: Mapping[str, str]) -> Plan:
@@ -19,19 +20,32 @@ def without(plan: Plan, hosts: Mapping[str, str]) -> Plan:
     )
     warnings = [_warning(member) for member in gone]
     if plan.switches:
-        warnings = [f"{host} was left out: what runs there was not stopped" for host in hosts]
-    return replace(plan, members=members, warnings=tuple(dict.fromkeys((*plan.warnings, *warnings))))
+        warnings = [
+            Reason(code="host-not-stopped", subject=host, text=f"{host} was left out: what runs there was not stopped")
+            for host in hosts
+        ]
+    return with_warnings(
+        replace(
+            plan,
+            members=members,
+        ),
+        merged(reasons_of(plan), warnings),
+    )
 
 
-def _warning(member: PlanMember) -> str:
+def _warning(member: PlanMember) -> Reason:
     if member.role == "replace":
-        return (
-            f"{member.name} was left out, and votes already: it serves once {member.host} is back; if that never comes back: "
-            f"requorum member replace {member.name} --with HOST, another host"
+        return Reason(
+            code="member-left-out",
+            subject=member.name,
+            text=f"{member.name} was left out, and votes already: it serves once {member.host} is back; if that never "
+            f"comes back: requorum member replace {member.name} --with HOST, another host",
         )
-    return (
-        f"{member.name} was left out, and is a member that does not run: when {member.host} is back, or another host takes its "
-        f"place: requorum member replace {member.name}"
+    return Reason(
+        code="member-left-out",
+        subject=member.name,
+        text=f"{member.name} was left out, and is a member that does not run: when {member.host} is back, or another host "
+        f"takes its place: requorum member replace {member.name}",
     )
 
 

@@ -7,6 +7,7 @@ acknowledged, or where those that serve are not what they seem.
 from requorum.procedures import ahead
 from requorum.survey.evidence import LiveEvidence, LogEvidence, MemberEvidence, Survey
 from requorum.verdict import poweroff, values
+from requorum.verdict.codes import FindingCode
 from requorum.verdict.findings import not_seen
 from requorum.verdict.startasis import why_not
 from requorum.verdict.values import Finding, Verdict
@@ -21,27 +22,36 @@ def about_quorum(survey: Survey, verdict: Verdict, fault: str) -> tuple[Finding,
     missing = [member for member in survey.members if member not in serving]
     out: list[Finding] = []
     if verdict.kind == values.REPLACE_MEMBERS:
-        out.append(Finding(level="danger", subject="cluster", text=_summary(survey, verdict, serving, missing, fault)))
+        out.append(
+            Finding(
+                code="member-not-serving",
+                level="danger",
+                subject="cluster",
+                text=_summary(survey, verdict, serving, missing, fault),
+            )
+        )
     elif verdict.kind == values.START_AS_IS and not serving and (last := poweroff.in_force(survey.members)):
         text = f"no member serves, and no startup has followed the shutdown of {poweroff.when(last)}: requorum startup"
-        out.append(Finding(level="danger", subject="cluster", text=text))
+        out.append(Finding(code="shut-down", level="danger", subject="cluster", text=text))
     elif verdict.kind != values.HEALTHY:
         lives = f" ({who_leads([member.name for member in serving])})" if serving else ""
         lost = "" if serving and verdict.rule != "F" else "quorum is lost: "
+        code: FindingCode = "quorum-lost" if lost else "quorum-in-doubt"
         hidden = [member for member in missing if member.reachable and not_seen(survey, member)]
         if lost and len(serving) + len(hidden) >= majority(len(survey.members)):
-            lost = "whether quorum holds cannot be told: "
-        out.append(Finding(level="danger", subject="cluster", text=f"{lost}{verdict.summary}{lives}"))
+            code, lost = "quorum-unknown", "whether quorum holds cannot be told: "
+        out.append(Finding(code=code, level="danger", subject="cluster", text=f"{lost}{verdict.summary}{lives}"))
     for member in missing:
         if why := ahead.why(survey, member) or of_another_cluster(survey, member):
-            out.append(Finding(level="danger", subject=member.name, text=why))
+            code = "stopped-disk-ahead" if ahead.why(survey, member) else "other-cluster"
+            out.append(Finding(code=code, level="danger", subject=member.name, text=why))
     newest = max((member.live.revision for member in serving if isinstance(member.live, LiveEvidence)), default=0)
     if serving and newest < survey.seen_revision:
         text = (
             f"revision {survey.seen_revision} was served once, and the cluster is at revision {newest}: it lacks what came "
             f"in between; keep every disk as it is"
         )
-        out.append(Finding(level="danger", subject="cluster", text=text))
+        out.append(Finding(code="revision-ahead", level="danger", subject="cluster", text=text))
     return tuple(out)
 
 

@@ -9,8 +9,11 @@ from requorum.inventory.inventory import Accepted
 from requorum.procedures import shutdown
 from requorum.proof import advice, standing
 from requorum.proof.prove import Proof, Row
+from requorum.reasons import reasons_of
 from requorum.survey.evidence import Binaries, LiveEvidence, MemberConfig, MemberEvidence, Place, Survey, Unknown
+from requorum.verdict.codes import FindingCode
 from requorum.verdict.values import Finding, Level, Verdict
+from requorum.warning_codes import WarningCode
 
 State = Literal["ok", "warning", "critical"]
 QUOTA_WARNING = 0.8
@@ -18,6 +21,12 @@ COPIES = 3
 """A recovery needs room for so many copies of the db: the bench's, the snapshot, the restored one."""
 RENEW = " (kubeadm certs renew all; Kubespray: cluster.yml -e force_etcd_cert_refresh=true)"
 _MENDS = {"certificates": RENEW, "clocks": " (chronyc tracking tells why, chronyc makestep sets it)"}
+_OF_PROOF: dict[WarningCode, FindingCode] = {
+    "member-behind": "member-behind",
+    "member-not-serving": "member-not-serving",
+    "peer-url-changed": "peer-url-changed",
+}
+"""The code of the finding for each warning that a comparison of running members can give."""
 NEW = (
     "initial-cluster-state is new: a member whose data dir is ever wiped, or not mounted, may found an empty cluster instead "
     "of refusing to start; requorum harden sets it to existing"
@@ -56,18 +65,29 @@ def judge(
     findings = [
         replace(finding, text=finding.text + _MENDS.get(finding.name, ""))
         for finding in verdict.findings
-        if "they may change while they are read" not in finding.text
+        if finding.code != "process-holds-files"
     ]
-    wrong: list[tuple[Level, str]] = [(level, fault), ("danger", proof.refuses_writes if proof else "")]
-    first = [Finding(level=how, subject="cluster", text=text) for how, text in wrong if text]
+    wrong: list[tuple[FindingCode, Level, str]] = [
+        ("members-not-compared", level, fault),
+        ("alarm-active", "danger", proof.refuses_writes if proof else ""),
+    ]
+    first = [Finding(code=code, level=how, subject="cluster", text=text) for code, how, text in wrong if text]
     findings = [*first, *advice.about_quorum(survey, verdict, fault if level == "danger" else ""), *findings]
-    for warning in proof.warnings if proof else ():
-        findings.append(Finding(level="warning", subject="cluster", text=warning))
+    for warning in reasons_of(proof) if proof else ():
+        findings.append(
+            Finding(
+                code=_OF_PROOF.get(warning.code, "members-not-compared"),
+                level="warning",
+                subject="cluster",
+                text=warning.text,
+            )
+        )
     for member in survey.members:
         findings += _member(member, survey)
     if new := founding(survey):
         findings.append(
             Finding(
+                code="initial-cluster-state-new",
                 level="warning",
                 subject=", ".join(member.name for member in new),
                 text=NEW,
@@ -124,38 +144,53 @@ def _well(survey: Survey, proof: Proof | None) -> str:
 def _member(member: MemberEvidence, survey: Survey) -> list[Finding]:
     out = []
 
-    def say(name: str, text: str) -> None:
-        out.append(Finding(level="warning", subject=member.name, text=text, name=name))
+    def say(code: FindingCode, name: str, text: str) -> None:
+        out.append(Finding(code=code, level="warning", subject=member.name, text=text, name=name))
 
     if text := shutdown.restart_fails(member, survey):
-        say("", text)
+        say("restart-would-fail", "", text)
     config, place = member.config, member.place
     if isinstance(config, MemberConfig):
         db = getattr(member.db, "file_size", 0)
         if 0 < QUOTA_WARNING * config.quota < (counted := getattr(member.db, "total_size", 0)):
-            say("quota", f"its db is {counted >> 20} MiB of a quota of {config.quota >> 20} MiB: requorum maintain")
+            say(
+                "quota-nearly-full",
+                "quota",
+                f"its db is {counted >> 20} MiB of a quota of {config.quota >> 20} MiB: requorum maintain",
+            )
         if isinstance(place, Place) and place.free < COPIES * db:
-            say("room", f"{place.free >> 20} MiB free beside the data: a recovery needs {COPIES * db >> 20} MiB")
+            say(
+                "no-space",
+                "room",
+                f"{place.free >> 20} MiB free beside the data: a recovery needs {COPIES * db >> 20} MiB",
+            )
     if isinstance(place, Unknown) and member.reachable:
-        say("layout", f"it could not be recovered as it lies: {place.unknown}")
+        say("layout-unknown", "layout", f"it could not be recovered as it lies: {place.unknown}")
     if isinstance(member.tools, Unknown) and member.reachable:
-        say("programs", f"etcd's programs would have to be brought along: {member.tools.unknown}")
+        say("binaries-missing", "programs", f"etcd's programs would have to be brought along: {member.tools.unknown}")
     if isinstance(member.live, LiveEvidence):
         version = member.live.version
         if version != survey.etcd_version and (faults := versions.known_faults(version)):  # that one is told of all
             say(
+                "known-etcd-bugs",
                 "known-faults",
                 f"etcd {version}: {'; '.join(faults)}: upgrade to {versions.mended_in(version)} or newer",
             )
         if member.live.next_at and isinstance(config, MemberConfig):
             say(
+                "config-changed",
                 "endpoint-changed",
                 f"it answers at {config.endpoint}, and its configuration says {member.live.next_at}: changed since its start?",
             )
         if member.live.learner:
-            say("learner", f"it is a learner still: promote it (etcdctl member promote {member.live.member_id:x})")
+            say(
+                "learner",
+                "learner",
+                f"it is a learner still: promote it (etcdctl member promote {member.live.member_id:x})",
+            )
     if isinstance(member.tools, Binaries) and not member.tools.can_bump:
         say(
+            "no-revision-bump",
             "no-revision-bump",
             f"a restore does not raise the revision with etcd {member.tools.version} (from 3.5.10 on it does)",
         )

@@ -10,6 +10,7 @@ from typing import Any, Protocol
 
 from requorum.deployments.config import MemberConfig
 from requorum.errors import RequorumError
+from requorum.reasons import Reason
 from requorum.survey.evidence import Peer
 
 Lists = Sequence[tuple[Peer, ...] | None]
@@ -72,16 +73,18 @@ def _missing(members: Sequence[Named], ids: Sequence[int], listed: Sequence[Peer
     return [member.name for member, number in zip(members, ids, strict=True) if number not in known]
 
 
-def absent(statuses: Sequence[Mapping[str, Any]], lists: Lists, later: Collection[int] = ()) -> tuple[str, ...]:
+def absent(statuses: Sequence[Mapping[str, Any]], lists: Lists, later: Collection[int] = ()) -> tuple[Reason, ...]:
     """What the cluster lists and nobody answered for, as a warning; not those ids that join later."""
     ids = {int(status["header"]["member_id"]) for status in statuses}
     silent = sorted(
         {peer.name or f"{peer.id:x}" for listed in lists for peer in listed or () if peer.id not in ids | {*later}}
     )
-    return (f"members that do not serve: {', '.join(silent)}",) if silent else ()
+    return (
+        (Reason(code="member-not-serving", text=f"members that do not serve: {', '.join(silent)}"),) if silent else ()
+    )
 
 
-def elsewhere(members: Sequence[Named], statuses: Sequence[Mapping[str, Any]], lists: Lists) -> tuple[str, ...]:
+def elsewhere(members: Sequence[Named], statuses: Sequence[Mapping[str, Any]], lists: Lists) -> tuple[Reason, ...]:
     """The members that their cluster knows under other peer URLs than their configuration has: warnings.
 
     The others go on calling them where the list says, so they hear of nothing but what they ask for themselves, and a disk
@@ -96,8 +99,12 @@ def elsewhere(members: Sequence[Named], statuses: Sequence[Mapping[str, Any]], l
         if peer is None or not wanted or _plain(peer.peer_urls) == _plain(wanted):
             continue
         out.append(
-            f"the cluster knows {member.name} under the peer URL {', '.join(peer.peer_urls)}, and its configuration says "
-            f"{', '.join(wanted)}: etcdctl member update {number:x} --peer-urls={','.join(wanted)}"
+            Reason(
+                code="peer-url-changed",
+                subject=member.name,
+                text=f"the cluster knows {member.name} under the peer URL {', '.join(peer.peer_urls)}, and its "
+                f"configuration says {', '.join(wanted)}: etcdctl member update {number:x} --peer-urls={','.join(wanted)}",
+            )
         )
     return tuple(out)
 

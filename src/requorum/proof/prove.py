@@ -14,13 +14,14 @@ from typing import Any, Literal
 
 from requorum.deployments.config import MemberConfig
 from requorum.errors import RequorumError
-from requorum.etcd import client, metrics
+from requorum.etcd import client, output
 from requorum.etcd.binaries import Binaries
 from requorum.hosts import net, programs
 from requorum.hosts.bounds import seconds_for
 from requorum.hosts.connection import Connection
 from requorum.hosts.everywhere import at_once
 from requorum.proof import alarms, gathered
+from requorum.reasons import Reason, add_warnings, with_warnings
 from requorum.survey import live
 from requorum.survey.evidence import Peer
 
@@ -84,6 +85,7 @@ class Proof:
     rows: tuple[Row, ...]
     alarms: tuple[str, ...]
     warnings: tuple[str, ...]
+    warning_reasons: tuple[Reason, ...] = ()
     notes: tuple[str, ...] = ()
     refuses_writes: str = ""
     compacted: int = 0
@@ -132,7 +134,7 @@ def compare(
     statuses = _settled(members, quiet=quiet)
     lists = at_once(lambda pair: _listed(*pair), zip(members, statuses, strict=True))
     gathered.one_cluster(members, statuses, lists)
-    behind: tuple[str, ...] = ()
+    behind: tuple[Reason, ...] = ()
     if not quiet:
         statuses, behind = _come_to_one(members, statuses)
     rows = tuple(_row(member, status) for member, status in zip(members, statuses, strict=True))
@@ -145,15 +147,18 @@ def compare(
     raised = alarms.read(ask(voting[0], ["alarm", "list"]))
     names = {peer.id: peer.name for listed in lists for peer in listed or ()}
     etcdctl = " ".join(["etcdctl", *voting[0].flags])
-    return Proof(
+    proof = Proof(
         cluster_id=f"{int(statuses[0]['header']['cluster_id']):x}",
         revision=revision,
         hash=digest,
         compacted=compacted,
         rows=rows,
         alarms=tuple(sorted({alarm.kind for alarm in raised})),
-        warnings=(*behind, *gathered.absent(statuses, lists, later), *gathered.elsewhere(members, statuses, lists)),
+        warnings=(),
         refuses_writes=alarms.way_out(raised, names, etcdctl, revision - 1),
+    )
+    return with_warnings(
+        proof, (*behind, *gathered.absent(statuses, lists, later), *gathered.elsewhere(members, statuses, lists))
     )
 
 
@@ -162,13 +167,16 @@ def unequal(members: Sequence[Asked], why: str) -> Proof:
     statuses = at_once(_status, members)
     rows = tuple(_row(member, status) for member, status in zip(members, statuses, strict=True))
     cluster_id = f"{int(statuses[0]['header']['cluster_id']):x}"
-    return Proof(
-        cluster_id=cluster_id,
-        revision=min(row.revision for row in rows),
-        hash="",
-        rows=rows,
-        alarms=(),
-        warnings=(why,),
+    return add_warnings(
+        Proof(
+            cluster_id=cluster_id,
+            revision=min(row.revision for row in rows),
+            hash="",
+            rows=rows,
+            alarms=(),
+            warnings=(),
+        ),
+        Reason(code="members-differ", text=why),
     )
 
 
@@ -177,7 +185,7 @@ def ask(member: Asked, words: Sequence[str], seconds: float = CALL_SECONDS) -> A
     try:
         return member.host.call(client.ctl_json, member.tools, member.flags, words, seconds=seconds)
     except programs.ProgramError as err:
-        if metrics.WANTS_USER in err.detail:
+        if output.NO_USER in err.detail:
             raise WantsUser(
                 f"users and roles are in force: {member.name} serves, and tells nobody more without a password"
             ) from err
@@ -237,7 +245,7 @@ def wait_healthy(member: Asked, dead: Dead, seconds: float = HEALTH_SECONDS) -> 
             reason = _reads(member)
             if not reason:
                 return
-            if ready and metrics.WANTS_USER in reason:
+            if ready and output.NO_USER in reason:
                 return  # whoever asks it next is told so
         if listens and _serves_all_the_same(member):
             return
@@ -322,7 +330,9 @@ def _listed(member: Asked, status: dict[str, Any]) -> tuple[Peer, ...] | None:
         raise RequorumError(f"{member.name}: its list of members cannot be read: {err!r}") from err
 
 
-def _come_to_one(members: Sequence[Asked], first: list[dict[str, Any]]) -> tuple[list[dict[str, Any]], tuple[str, ...]]:
+def _come_to_one(
+    members: Sequence[Asked], first: list[dict[str, Any]]
+) -> tuple[list[dict[str, Any]], tuple[Reason, ...]]:
     """While clients write: wait until every member has come to the revision that the furthest one was at, so that all can
     be compared there.
 
@@ -356,7 +366,11 @@ def _come_to_one(members: Sequence[Asked], first: list[dict[str, Any]]) -> tuple
                 )
         if time.monotonic() > deadline:
             return statuses, tuple(
-                f"{member.name} is behind: it has applied entry {int(status.get('raftAppliedIndex', 0))} of {entry}"
+                Reason(
+                    code="member-behind",
+                    subject=member.name,
+                    text=f"{member.name} is behind: it has applied entry {int(status.get('raftAppliedIndex', 0))} of {entry}",
+                )
                 for member, status in low
             )
         time.sleep(0.3)
@@ -371,7 +385,7 @@ def _equal_hash(members: Sequence[Asked], revision: int, size: int, *, as_newest
         try:
             answers = at_once(partial(hash_at, revision=revision, size=size, as_newest=as_newest), members)
         except RequorumError as err:
-            if as_newest or "has been compacted" not in err.message:
+            if as_newest or output.COMPACTED not in err.message:
                 raise
             continue
         finally:

@@ -1,13 +1,54 @@
 """What a survey says of a recovery that is not needed yet: what it would lack, and what each disaster would cost. Pure."""
 
 from collections.abc import Iterator, Sequence
+from typing import Literal
 
 from requorum.survey.evidence import DbEvidence, HostEvidence, MemberConfig, MemberEvidence, Place, Survey, Unknown
 from requorum.verdict import around, hazards, values, versions
+from requorum.verdict.codes import FindingCode
 from requorum.verdict.findings import certificate_faults
 from requorum.verdict.values import Finding, Level, Verdict
 
-Tried = tuple[str, Level, str]
+CheckName = Literal[
+    "ssh",
+    "host key",
+    "root",
+    "host",
+    "python",
+    "settings",
+    "data",
+    "programs",
+    "certificates",
+    "room",
+    "images",
+    "image-gc",
+    "members",
+    "users",
+    "no-control-plane",
+    "powered-off",
+    "backup",
+]
+CODES: dict[CheckName, FindingCode] = {
+    "ssh": "host-unreachable",
+    "host key": "host-unreachable",
+    "root": "not-root",
+    "host": "host-not-inspected",
+    "python": "no-python",
+    "settings": "settings-unusable",
+    "data": "data-not-recoverable",
+    "programs": "binaries-missing",
+    "certificates": "certificate-problem",
+    "room": "no-space",
+    "images": "image-missing",
+    "image-gc": "disk-pressure",
+    "members": "member-not-surveyed",
+    "users": "auth-enabled",
+    "no-control-plane": "no-control-plane",
+    "powered-off": "hosts-not-checked",
+    "backup": "backup-unusable",
+}
+"""The code of the finding that each check gives when it fails."""
+Tried = tuple[CheckName, Level, str]
 """What was tried, how bad a fault of it is, and that fault: empty where there is none."""
 
 
@@ -86,7 +127,11 @@ def holes(survey: Survey, verdict: Verdict, powered_off: Sequence[str]) -> Itera
         if not snapshot.found and not (isinstance(snapshot.db, DbEvidence) and snapshot.db.sound):
             why = snapshot.db.unknown if isinstance(snapshot.db, Unknown) else "it is damaged"
             tried.append(("backup", "warning", f"{snapshot.path} cannot be recovered from: {why}"))
-    yield from (Finding(level=level, subject="cluster", text=text, name=name) for name, level, text in tried if text)
+    yield from (
+        Finding(code=CODES[name], level=level, subject="cluster", text=text, name=name)
+        for name, level, text in tried
+        if text
+    )
 
 
 def losses(survey: Survey, verdict: Verdict) -> dict[str, str]:

@@ -7,6 +7,7 @@ from requorum.procedures.replace import serves
 from requorum.survey.evidence import DbEvidence, LiveEvidence, LogEvidence, MemberEvidence, Peer, Survey
 from requorum.verdict import poweroff
 from requorum.verdict.brief import ago
+from requorum.verdict.codes import FindingCode
 from requorum.verdict.values import Finding, Level
 from requorum.verdict.witnesses import majority, runs_now
 
@@ -25,16 +26,16 @@ def findings(survey: Survey) -> Iterator[Finding]:
             f"{peer.id:x} ({', '.join(peer.peer_urls)}) was added and has never started; it is {role}: start it, or type "
             f"etcdctl member remove {peer.id:x}"
         )
-        yield _of_cluster("warning", "unstarted", text)
+        yield _of_cluster("member-unstarted", "warning", "unstarted", text)
     for member in survey.members:
         if text := _stranger(member, listed):
-            yield Finding(level="warning", subject=member.name, text=text, name="strangers")
+            yield Finding(code="unlisted-member", level="warning", subject=member.name, text=text, name="strangers")
     yield from _shutdown(survey)
     yield _backup(survey, {peer.id for peer in listed})
 
 
-def _of_cluster(level: Level, name: str, text: str) -> Finding:
-    return Finding(level=level, subject="cluster", text=text, name=name)
+def _of_cluster(code: FindingCode, level: Level, name: str, text: str) -> Finding:
+    return Finding(code=code, level=level, subject="cluster", text=text, name=name)
 
 
 def _margin(listed: Sequence[Peer], serving: set[int]) -> Finding:
@@ -44,7 +45,7 @@ def _margin(listed: Sequence[Peer], serving: set[int]) -> Finding:
         f"{len(voters & serving)} of {len(voters)} voters seen to serve: {margin if margin > 0 else 'no'} more may fail"
     )
     if margin > 0 or len(voters) == 1:
-        return _of_cluster("info", "quorum-margin", text)
+        return _of_cluster("quorum-margin", "info", "quorum-margin", text)
     way = (
         "requorum survey says how to bring the others back"
         if voters - serving
@@ -52,7 +53,7 @@ def _margin(listed: Sequence[Peer], serving: set[int]) -> Finding:
         if len(listed) > len(voters)
         else "requorum member replace NAME adds a third"
     )
-    return _of_cluster("warning", "quorum-margin", f"{text}; {way}")
+    return _of_cluster("quorum-margin", "warning", "quorum-margin", f"{text}; {way}")
 
 
 def _stranger(member: MemberEvidence, listed: Sequence[Peer]) -> str:
@@ -80,14 +81,14 @@ def _stranger(member: MemberEvidence, listed: Sequence[Peer]) -> str:
 
 def _shutdown(survey: Survey) -> Iterator[Finding]:
     if text := poweroff.left_cordoned(survey):
-        yield _of_cluster("warning", "cordoned", text)
+        yield _of_cluster("nodes-cordoned", "warning", "cordoned", text)
     last = poweroff.newest(survey.members)
     text = "no power-off certificate: before an outage, type requorum shutdown"
     if last:
         text = (
             f"last power-off certificate: {ago(last.at, survey.at) or poweroff.when(last)}, at revision {last.revision}"
         )
-    yield _of_cluster("info", "power-off", text)
+    yield _of_cluster("last-shutdown", "info", "power-off", text)
 
 
 def _backup(survey: Survey, ids: set[int]) -> Finding:
@@ -95,10 +96,13 @@ def _backup(survey: Survey, ids: set[int]) -> Finding:
     ours = [(db, found) for db, found in dbs if ids & {peer.id for peer in db.peers}]
     if not ours:
         return _of_cluster(
-            "info", "backup", "the inventory names no backup of this cluster: etcdctl snapshot save FILE takes one"
+            "last-backup",
+            "info",
+            "backup",
+            "the inventory names no backup of this cluster: etcdctl snapshot save FILE takes one",
         )
     db, found = max(ours, key=lambda pair: pair[0].modified)
     text = f"last backup: {ago(db.modified, survey.at) or db.modified}, at revision {db.revision} ({db.path})"
     if found or db.modified[:10] >= str((datetime.datetime.fromisoformat(survey.at) - OLD_BACKUP).date()):
-        return _of_cluster("info", "backup", text)
-    return _of_cluster("warning", "backup", f"{text}: etcdctl snapshot save FILE takes a new one")
+        return _of_cluster("last-backup", "info", "backup", text)
+    return _of_cluster("last-backup", "warning", "backup", f"{text}: etcdctl snapshot save FILE takes a new one")

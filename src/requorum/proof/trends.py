@@ -7,6 +7,7 @@ import json
 import re
 from collections.abc import Iterator, Sequence
 
+from requorum.etcd import output
 from requorum.survey.history import HOUR, History, Sample
 from requorum.verdict.brief import duration
 from requorum.verdict.values import Finding
@@ -39,7 +40,9 @@ def growth(member: str, samples: Sequence[Sample], quota: int) -> Iterator[Findi
             f"its db grows by {daily / (1 << 20):.0f} MiB a day (over the last {duration(span)}), and reaches its quota in about "
             f"{days:.0f} days: requorum maintain --dry-run shows what fills it"
         )
-        yield Finding(level="warning" if days < SOON_DAYS else "info", subject=member, text=text, name="growth")
+        yield Finding(
+            code="db-growth", level="warning" if days < SOON_DAYS else "info", subject=member, text=text, name="growth"
+        )
 
 
 def sleep(member: str, history: History) -> Iterator[Finding]:
@@ -58,10 +61,16 @@ def sleep(member: str, history: History) -> Iterator[Finding]:
             f"its etcd logged that it stood still for {duration(pause)}: a paused machine, or a disk that hung"
         )
     if signs:
-        yield Finding(level="warning", subject=member, text=f"{'; '.join(signs)}. {MEANS}", name="suspended")
+        yield Finding(
+            code="host-suspended",
+            level="warning",
+            subject=member,
+            text=f"{'; '.join(signs)}. {MEANS}",
+            name="suspended",
+        )
     elif now.asleep >= PAUSE_SECONDS:
         text = f"its host has been suspended for {duration(now.asleep)} since it booted. {MEANS}"
-        yield Finding(level="info", subject=member, text=text, name="suspended")
+        yield Finding(code="host-suspended", level="info", subject=member, text=text, name="suspended")
 
 
 def _between(before: Sample, after: Sample) -> str:
@@ -81,7 +90,7 @@ def _between(before: Sample, after: Sample) -> str:
 def longest_pause(log: str, since: float) -> float:
     """By how many seconds a leader's heartbeat was late at most, since a time; etcd 3.4's plain lines are taken to be in UTC."""
     longest = 0.0
-    for line in (line for line in log.splitlines() if "heartbeat on time" in line):
+    for line in (line for line in log.splitlines() if output.LATE_HEARTBEAT in line):
         with contextlib.suppress(ValueError, LookupError, TypeError, OverflowError, RecursionError):
             plain = _PLAIN.match(line)
             said = (

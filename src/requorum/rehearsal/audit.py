@@ -9,6 +9,7 @@ from collections import defaultdict
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 
+from requorum.etcd import output
 from requorum.rehearsal.gateway import Gateway, NoAnswer, Stored
 from requorum.rehearsal.load import DELETE, KEYS, PUT, Operation
 
@@ -43,7 +44,7 @@ def audit(operations: Sequence[Operation], members: Mapping[str, str], context: 
             try:
                 lost |= _history(acknowledged, gateway.history(1, revision)) if revision > 1 else set(acknowledged)
             except NoAnswer as err:
-                if "compacted" not in str(err):
+                if output.COMPACTED not in str(err):
                     raise
                 with_history = False
         finally:

@@ -13,6 +13,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
+from requorum.etcd import output
 from requorum.rehearsal.gateway import Gateway, NoAnswer
 
 START_SECONDS = 60.0
@@ -155,7 +156,7 @@ def wait_ready(member: Member, deadline: float) -> None:
         try:
             gateway.call("/v3/kv/range", {"key": "Lw=="})
         except NoAnswer as err:
-            if "not supported for learner" in str(err):
+            if output.NOT_FOR_LEARNER in str(err):
                 return
             if time.monotonic() > deadline:
                 raise TimeoutError(f"{member.name} does not answer: {err}") from err

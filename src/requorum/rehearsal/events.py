@@ -6,6 +6,7 @@ from collections.abc import Sequence
 from pathlib import Path
 from subprocess import Popen
 
+from requorum.etcd import output
 from requorum.rehearsal import cluster
 from requorum.rehearsal.cluster import Member
 from requorum.rehearsal.gateway import Gateway, NoAnswer
@@ -64,7 +65,7 @@ def add_member(members: Sequence[Member], new: Member, *, learner: bool = False)
         try:
             gateway.call("/v3/cluster/member/add", {"peerURLs": [new.peer_url], "isLearner": learner})
         except NoAnswer as err:
-            if "unhealthy cluster" not in str(err) or time.monotonic() > deadline:
+            if output.UNHEALTHY_CLUSTER not in str(err) or time.monotonic() > deadline:
                 raise
             time.sleep(0.2)
         else:

@@ -239,7 +239,7 @@ def _as_expected(stage: Stage, scenario: Scenario, answer: dict[str, Any], audit
     predicted = answer["predicted_lost_max"]
     if predicted is None and not (scenario.snapshot or scenario.blind):
         problems.append("the loss was not predicted although disks were left")
-    if scenario.blind and not any("not proven" in warning for warning in answer.get("warnings", ())):
+    if scenario.blind and not any(reason["code"] == "loss-unproven" for reason in answer.get("warning_reasons", ())):
         problems.append("it was not said that the loss is not proven")
     if predicted is not None and len(audited.lost) > predicted and not scenario.blind:
         problems.append(f"{len(audited.lost)} acknowledged writes are lost, {predicted} at most were predicted")

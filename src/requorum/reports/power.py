@@ -4,6 +4,7 @@ from dataclasses import dataclass
 
 from requorum.etcdfiles.mvcc.usage import Usage
 from requorum.proof.prove import Proof
+from requorum.reasons import Reason
 from requorum.reports.runs import PartLeft, Recovery
 from requorum.survey.poweroff_values import PowerOff
 
@@ -27,6 +28,7 @@ class Shutdown:
     last: str = ""
     left: tuple[PartLeft, ...] = ()
     warnings: tuple[str, ...] = ()
+    warning_reasons: tuple[Reason, ...] = ()
     notes: tuple[str, ...] = ()
 
 
@@ -47,6 +49,7 @@ class Startup:
     uncordoned: tuple[str, ...] = ()
     left_cordoned: tuple[str, ...] = ()
     warnings: tuple[str, ...] = ()
+    warning_reasons: tuple[Reason, ...] = ()
     notes: tuple[str, ...] = ()
 
 
@@ -84,3 +87,4 @@ class Maintenance:
     done: tuple[Measured, ...] = ()
     alarms_left: tuple[str, ...] = ()
     warnings: tuple[str, ...] = ()
+    warning_reasons: tuple[Reason, ...] = ()

@@ -2,6 +2,7 @@
 
 from dataclasses import dataclass
 
+from requorum.reasons import Reason
 from requorum.reports.survey import SurveyAndVerdict
 from requorum.verdict.values import Source
 from requorum.workbench.audit import Audit
@@ -17,6 +18,7 @@ class Rebuild:
     source: Source
     proof: tuple[str, ...]
     warnings: tuple[str, ...]
+    warning_reasons: tuple[Reason, ...] = ()
     audit: Audit
 
 

@@ -4,6 +4,7 @@ from dataclasses import dataclass
 
 from requorum.procedures.values import PlanKind
 from requorum.proof.prove import Proof
+from requorum.reasons import Reason
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -44,6 +45,7 @@ class Recovery:
     proof: Proof
     snapshot: Snapshot | None
     warnings: tuple[str, ...]
+    warning_reasons: tuple[Reason, ...] = ()
     left_fenced: tuple[LeftFenced, ...] = ()
     removed: str = ""
 

@@ -20,6 +20,8 @@ from requorum.verdict.words import who_leads
 class Lives(Refused):
     """etcd serves, and nothing was stopped"""
 
+    default_code = "cluster-live"
+
 
 def refuse_living(context: Context, members: Sequence[PlanMember], changed: str = "") -> None:
     """Raise Refused when one of these members answers with a leader; nothing once the run has moved or started any.
@@ -36,6 +38,7 @@ def refuse_living(context: Context, members: Sequence[PlanMember], changed: str 
         back = f" (requorum rollback {context.plan.run} takes back what this run has begun)" if begun else ""
         raise (Refused if begun else Lives)(
             f"{who_leads(alive)}: a recovery stops nothing that lives",
+            code="cluster-live",
             changed=changed or "nothing was stopped or changed",
             hint="look at what it serves: requorum check; if that is to be given up all the same: requorum fence stops it, "
             f"then plan again{back}",
@@ -61,6 +64,7 @@ def refuse_answering(plan: Plan, listed: Sequence[Peer], hosts: Sequence[Connect
         if answered:
             raise Refused(
                 f"{plan.lost} is not lost: {url} answers (asked from {host.name})",
+                code="member-running",
                 changed="no member was removed",
                 hint="check the name; if it is to go all the same, stop that etcd first",
             )

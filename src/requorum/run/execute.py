@@ -131,7 +131,8 @@ async def _phase(context: Context, steps: list[Step], progress: Progress) -> lis
             with contextlib.suppress(
                 OSError, RequorumError
             ):  # a full disk, or the host is gone: it began, the journal says
-                _write(context, journals.FAILED, step, why=str(err))
+                code = err.code if isinstance(err, RequorumError) else RequorumError.default_code
+                _write(context, journals.FAILED, step, why=str(err), code=code)
             progress.step(step, "failed", str(err))
             return
         progress.step(step, "done", "")

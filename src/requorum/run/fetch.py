@@ -84,6 +84,7 @@ def _too_few(plan: Plan, knowing: Sequence[Told], members: Sequence[Told], conne
     return Refused(
         f"{len(names)} of {len(members)} hosts have the same plan of run {plan.run} ({', '.join(names)}): most of them must"
         + "".join(f"; {fault}" for fault in silent),
+        code="plan-copies-differ",
         changed="nothing was changed",
         hint=way,
     )
@@ -103,6 +104,7 @@ def _reached_by(plan: Plan, inventory: Inventory) -> Plan:
     if strange := [name for name in names if name not in addresses]:
         raise Refused(
             f"run {plan.run} is also about {', '.join(strange)}, which {inventory.path} does not name",
+            code="plan-host-unknown",
             changed="nothing was changed",
             hint="take it up with the inventory that it was begun with",
         )
@@ -134,6 +136,7 @@ def _its_own(plan: Plan, member: PlanMember, told: Told, programs: str) -> PlanM
         raise Refused(
             f"run {plan.run} is about {member.name}'s data in {member.place.data_dir}; {told.host} itself says "
             f"{told.place.data_dir}, or runs it otherwise now",
+            code="plan-member-differs",
             changed="nothing was changed",
             hint="go on where it was begun, or look there what has changed since",
         )

@@ -18,7 +18,7 @@ from typing import Any, TypeVar
 
 import msgspec
 
-from requorum import decoding
+from requorum import decoding, legacy
 from requorum.errors import RequorumError, UsageError
 from requorum.hosts import files, linefile
 from requorum.hosts.connection import Connection, Connections, Here
@@ -147,7 +147,7 @@ class Journal:
         if event == BEGIN:
             self.begun.add(step)
         elif event == DONE:
-            self.done[step] = line.get("result")
+            self.done[step] = legacy.upgrade_result(line.get("result"))
             if step == self._last_look:
                 self._settle()
         elif event == UNDONE:

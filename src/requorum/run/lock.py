@@ -34,6 +34,8 @@ BUSY = "busy"
 class ShuttingDown(Locked):
     """held by a shutdown"""
 
+    default_code = "shutdown-in-progress"
+
 
 def me(run: str, epoch: int) -> dict[str, Any]:
     """What this process writes into a lock."""
@@ -234,7 +236,10 @@ def check(host: Connection, member: PlanMember, run: str) -> None:
     """Refuse to act when somebody else has taken the lock over."""
     held = read(host, member)
     if held.get("run") != run or not _mine(held):
-        raise Locked(f"{member.name}: the lock was taken over by {held.get('holder')} (epoch {held.get('epoch')})")
+        raise Locked(
+            f"{member.name}: the lock was taken over by {held.get('holder')} (epoch {held.get('epoch')})",
+            code="lock-lost",
+        )
 
 
 def release(host: Connection, member: PlanMember, run: str, *, inherited: bool = False) -> None:

@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from typing import Any
 
 from requorum.errors import RequorumError, Unreachable
-from requorum.etcd import client
+from requorum.etcd import client, output
 from requorum.hosts import programs
 from requorum.procedures.values import PlanMember
 from requorum.proof import prove
@@ -21,7 +21,7 @@ STEADY_SECONDS = 60.0
 """etcd changes no members before they have been connected for 5 s (HealthInterval in server.go), by its own measure."""
 
 
-_REFUSALS = "in sync with leader", "not a learner", "unhealthy cluster"
+_REFUSALS = "in sync with leader", "not a learner", output.UNHEALTHY_CLUSTER
 """What a leader says, and every member would."""
 
 
@@ -87,7 +87,7 @@ def change(context: Context, *words: str) -> Any:
         try:
             return ctl(context, keeping(context), *words)
         except RequorumError as err:
-            if "unhealthy cluster" not in err.message or time.monotonic() > deadline:
+            if output.UNHEALTHY_CLUSTER not in err.message or time.monotonic() > deadline:
                 raise
         gate_quorum(context, keeping(context))
         time.sleep(0.5)

@@ -4,7 +4,7 @@ import contextlib
 import math
 import time
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from shlex import quote as q
 from typing import TypeVar
 
@@ -18,6 +18,7 @@ from requorum.procedures.shutdown import API_SERVERS
 from requorum.procedures.values import Plan, PlanHost, PlanMember
 from requorum.proof import prove
 from requorum.proof.kubernetes import kubectl_for
+from requorum.reasons import Reason, add_warnings
 from requorum.run.context import Context, folders_of
 from requorum.run.journal import Journal
 from requorum.survey.live import port_of
@@ -38,6 +39,7 @@ class Outcome:
     done: tuple[str, ...] = ()
     left: tuple[str, ...] = ()
     warnings: tuple[str, ...] = ()
+    warning_reasons: tuple[Reason, ...] = ()
     notes: tuple[str, ...] = ()
 
 
@@ -52,18 +54,18 @@ def spare(context: Context) -> float:
     return context.deadline - time.monotonic() - MUST_SECONDS
 
 
-def optional(context: Context, omitted: str, act: Callable[[], Outcome], share: float = 1.0) -> Outcome:
+def optional(context: Context, omitted: Reason, act: Callable[[], Outcome], share: float = 1.0) -> Outcome:
     """Do what a forced shutdown can do without, in a ``share`` of the spare time; ``omitted`` says what it means if not."""
     try:
         if (seconds := share * spare(context)) < 1:
-            return Outcome(warnings=(f"{omitted}: there was no time",))
+            return add_warnings(Outcome(), replace(omitted, text=f"{omitted.text}: there was no time"))
         return in_time(act, seconds)
     except (RequorumError, OSError) as err:
         if not context.plan.power.force or context.interrupted():
             raise
         if isinstance(err, TimeoutError):
             at_once(lambda member: _end_programs(context.host(member)), context.members)
-        return Outcome(warnings=(f"{omitted}: {err}",))
+        return add_warnings(Outcome(), replace(omitted, text=f"{omitted.text}: {err}"))
 
 
 def _end_programs(host: Connection) -> None:

@@ -29,12 +29,17 @@ async def roll_back(context: Context, progress: execute.Progress) -> tuple[int, 
     if journal.state == journals.ROLLED_BACK:
         raise UsageError(f"run {plan.run} was rolled back already")
     if plan.lost and journal.state == journals.FINISHED:
-        raise Refused(f"{plan.lost} was removed, and etcd takes no member back", hint="kubeadm join adds a new one")
+        raise Refused(
+            f"{plan.lost} was removed, and etcd takes no member back",
+            code="irreversible",
+            hint="kubeadm join adds a new one",
+        )
     # A promotion may take effect late, when a part was taken back already: then the new member is removed although it votes.
     if plan.adds_member and journal.state != journals.ROLLING_BACK and _votes(context):
         finish = "" if journal.state == journals.FINISHED else f"{wayout.hint_votes(journal, [*journal.absent])}; "
         raise Refused(
             f"{plan.replaced.name} was replaced and votes: there is nothing to go back to",
+            code="irreversible",
             hint=f"{finish}what was set aside is kept until requorum cleanup",
         )
     owed = {host_of(plan, step) for _, steps in _left(plan, journal) for step in steps}

@@ -10,11 +10,13 @@ from pathlib import Path
 
 from requorum.deployments import kinds
 from requorum.errors import RequorumError
+from requorum.etcd import output
 from requorum.hosts import processes
 from requorum.procedures import configuration
 from requorum.procedures.values import PlanMember
 from requorum.proof import alarms, prove
 from requorum.proof.prove import Asked, Proof, Row
+from requorum.reasons import Reason
 from requorum.run.context import Context, folders_of
 
 FULL = 0.9
@@ -27,7 +29,7 @@ LEASE_SECONDS = 5
 _MIB = 1 << 20
 
 
-def make(context: Context, members: Sequence[Asked], proof: Proof) -> tuple[str, ...]:
+def make(context: Context, members: Sequence[Asked], proof: Proof) -> tuple[Reason, ...]:
     """Make room where a NOSPACE alarm stands, take the alarm away, and see that a write is taken. Returns what was done, as
     warnings; nothing where no such alarm stands, CORRUPT stands with it, or no room can be made.
 
@@ -59,7 +61,10 @@ def make(context: Context, members: Sequence[Asked], proof: Proof) -> tuple[str,
     disarm(speaker)
     how = f" ({'; '.join(done)})" if done else ""
     return (
-        f"a db had used up its quota, and etcd refused every write; it takes writes again{how}: find out what filled it",
+        Reason(
+            code="quota-freed",
+            text=f"a db had used up its quota, and etcd refused every write; it takes writes again{how}: find out what filled it",
+        ),
     )
 
 
@@ -93,7 +98,7 @@ def compact(speaker: Asked, revision: int) -> None:
     try:
         _ctl(speaker, "compact", "--physical", str(revision), seconds=DEFRAG_SECONDS)
     except RequorumError as err:
-        if "has been compacted" not in err.message:  # by an earlier try
+        if output.COMPACTED not in err.message:  # by an earlier try
             raise
 
 

@@ -16,7 +16,7 @@ def code_of(err: BaseException) -> UnknownCode:
         if isinstance(link, Unreachable):
             return "unreachable"
         if isinstance(link, faults.EtcdFileError):
-            return link.code
+            return link.cause
         if isinstance(link, OSError):
             return "denied" if programs.reports_denied(link.strerror or "") else faults.code_of_errno(link.errno)
         if isinstance(link, programs.ProgramError):

@@ -8,7 +8,7 @@ from urllib.parse import urlsplit
 
 from requorum.deployments.config import MemberConfig
 from requorum.errors import RequorumError
-from requorum.etcd import client, metrics
+from requorum.etcd import client, metrics, output
 from requorum.etcd.binaries import Binaries
 from requorum.hosts import net, programs
 from requorum.hosts.connection import Connection
@@ -77,7 +77,7 @@ def ask(connection: Connection, config: MemberConfig, binaries: Binaries) -> Liv
             applied_index=int(status.get("raftAppliedIndex", 0)),
         )
     except programs.ProgramError as err:
-        if metrics.WANTS_USER in err.detail and (told := _measured(connection, config)):
+        if output.NO_USER in err.detail and (told := _measured(connection, config)):
             return told
         return Unknown(code="no-answer", unknown=f"it runs, but does not answer: {_plain(err.detail) or err}")
     except (KeyError, IndexError, TypeError, ValueError) as err:

@@ -80,7 +80,7 @@ def _fetch_logs(host: Shell, there: Layout, here: Layout) -> Unknown | None:
         _fetch_files(host, there.snap_dir, here.snap_dir, "*.snap", "*.snap")
     except EtcdFileError as err:
         # The WAL does not depend on the snap directory: without one it is read as a WAL that has no .snap file.
-        return None if err.code == "absent" else causes.unknown_of(err)
+        return None if err.cause == "absent" else causes.unknown_of(err)
     return None
 
 
@@ -135,7 +135,7 @@ def _db(host: Shell, path: str, here: Path, *, in_full: bool) -> DbEvidence | Un
                 page = bolt.meta.page_size
             facts = dbfile.read_facts(str(here))
         except EtcdFileError as err:
-            return Unknown(code=err.code, unknown=str(err).replace(str(here), path))
+            return Unknown(code=err.cause, unknown=str(err).replace(str(here), path))
         wanted = {damage.offset // page for damage in facts.damage} - fetched
         if not wanted:
             break

@@ -11,7 +11,8 @@ import re
 from collections.abc import Iterable, Sequence
 from pathlib import Path
 
-from requorum.hosts import files, podlogs, units
+from requorum.etcd import output
+from requorum.hosts import files, podlogs, programs, units
 from requorum.survey.around_values import Written
 
 LINES = 5000
@@ -42,9 +43,10 @@ def read(source: Sequence[str]) -> Written:
         return Written()
     kind, *names = source
     if kind == "unit":
-        journal = units.log(names[0], LINES)
-        if journal.startswith(units.NO_JOURNAL):
-            return Written(unread=journal)
+        try:
+            journal = units.read_log(names[0], LINES)
+        except programs.ProgramError as err:
+            return Written(unread=f"{units.NO_JOURNAL}: {err}")
         return told(journal.splitlines(), f"the journal of {names[0]}")
     path = podlogs.newest(*names) if kind == "pod" else Path(names[0])
     try:
@@ -80,7 +82,7 @@ def _of_json(line: str) -> tuple[str, int, int]:
     message = record.get("msg")
     if not isinstance(message, str):
         return "", 0, 0
-    if message.startswith("newRaft "):
+    if message.startswith(output.RAFT_STARTED):
         return message, 0, 0
     if message not in _SAID:
         return "", 0, 0

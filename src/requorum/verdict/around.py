@@ -264,7 +264,7 @@ def half_done_first(make: Callable[Concatenate[Survey, P], T]) -> Callable[Conca
             if not (runs := _holding(survey)):
                 raise
             hint = "; else ".join(one for one in (*(_way_out(*run) for run in runs.items()), err.hint) if one)
-            raise Refused(err.message, hint=hint, changed=err.changed) from err
+            raise Refused(err.message, code=err.code, hint=hint, changed=err.changed) from err
 
     return made
 

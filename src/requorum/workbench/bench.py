@@ -26,7 +26,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from requorum.errors import RequorumError
-from requorum.etcd import client, metrics
+from requorum.etcd import client, metrics, output
 from requorum.etcd.binaries import Binaries
 from requorum.etcdfiles import messages
 from requorum.etcdfiles.bolt import bbolt
@@ -43,8 +43,6 @@ from requorum.hosts.bounds import seconds_for, within
 START_SECONDS = 120.0
 STOP_SECONDS = 30.0
 STARTS = 5
-HEEDED = "shutting down"
-"""What etcd writes first when it heeds a signal; the words of 3.4's plain log and of the structured one."""
 LEAST_QUOTA = 8 << 30
 _TERM = 1
 _BLOCK = 4 << 20
@@ -278,7 +276,7 @@ def _apply(last: int, data_dir: Path, bench: Path, binaries: Binaries) -> None:
         with _sockets() as sockets, _etcd(data_dir, bench, sockets, binaries) as process:
             _wait_applied(last, binaries, bench, sockets)
             _end(process)
-        if HEEDED in (bench / "etcd.log").read_text(errors="replace"):
+        if output.SHUTTING_DOWN in (bench / "etcd.log").read_text(errors="replace"):
             return
     raise RequorumError(f"the throwaway etcd was ended {STARTS} times before it could close its db", hint="try again")
 
@@ -315,7 +313,7 @@ def _wait_applied(last: int, binaries: Binaries, bench: Path, sockets: str) -> N
 
 def _fail_if_fatal(bench: Path) -> None:
     log = (bench / "etcd.log").read_text(errors="replace")
-    if "panic:" in log or '"level":"fatal"' in log or '"level":"panic"' in log:
+    if output.is_fatal(log):
         raise RequorumError(
             f"the throwaway etcd does not start from this source: {_reason(log)}",
             hint="another source may still do: requorum plan --source ID",
@@ -324,7 +322,7 @@ def _fail_if_fatal(bench: Path) -> None:
 
 def _reason(log: str) -> str:
     for line in log.splitlines():
-        if "panic:" in line or '"level":"fatal"' in line or '"level":"panic"' in line:
+        if output.is_fatal(line):
             return line.strip()[:400]
     return programs.last_line(log)
 

@@ -10,7 +10,7 @@ from requorum.errors import UsageError
 from requorum.etcdfiles.faults import open_regular
 from requorum.inventory.ansible import document, ini, yaml
 from requorum.inventory.ansible.groups import Groups, combine
-from requorum.inventory.ansible.values import Malformed, Vaulted
+from requorum.inventory.ansible.values import Malformed, PluginConfig, Vaulted
 
 MOST_BYTES = 8 << 20
 ENDINGS = (".yml", ".yaml", ".json")
@@ -51,7 +51,7 @@ def read_inventory(path: Path, groups: Groups, notes: list[str]) -> None:
             yaml.read(raw, attempt, complaints)
         except Malformed as err:
             hint = "check it with: ansible-inventory -i FILE --list"
-            if err.what == yaml.PLUGIN:
+            if isinstance(err, PluginConfig):
                 hint = f"save what it says: ansible-inventory -i {path} --list --yaml --export > hosts.yaml"
             fault = explain(path, err, hint)
         else:

@@ -31,6 +31,10 @@ class Malformed(ValueError):
         self.line = line
 
 
+class PluginConfig(Malformed):
+    """The file configures an inventory plugin instead of listing hosts."""
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class AnsibleHost:
     """One host. ``groups`` holds the direct and the inherited ones, sorted, without ``all``.

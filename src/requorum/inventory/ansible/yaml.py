@@ -4,9 +4,7 @@ from collections.abc import Mapping
 
 from requorum.inventory.ansible import document, patterns
 from requorum.inventory.ansible.groups import Groups
-from requorum.inventory.ansible.values import Malformed, OddKey
-
-PLUGIN = "it configures an inventory plugin, which only Ansible runs"
+from requorum.inventory.ansible.values import Malformed, OddKey, PluginConfig
 
 
 def read(raw: bytes, groups: Groups, notes: list[str]) -> None:
@@ -18,7 +16,7 @@ def read(raw: bytes, groups: Groups, notes: list[str]) -> None:
     if not isinstance(top, dict):
         raise Malformed("the top of a YAML inventory must be a mapping of groups")
     if top.get("plugin"):
-        raise Malformed(PLUGIN)
+        raise PluginConfig("it configures an inventory plugin, which only Ansible runs")
     try:
         for name, body in top.items():
             _YamlGroups(parsed, groups, notes).group(name, body)

@@ -7,6 +7,7 @@ from requorum.hosts import files
 from requorum.procedures.shutdown import SNAPSHOTS_KEPT
 from requorum.procedures.values import Plan, PlanMember
 from requorum.proof import prove
+from requorum.reasons import Reason, with_warnings
 from requorum.run import power
 from requorum.run.by_hand import below, ctl
 from requorum.run.context import Context
@@ -29,7 +30,12 @@ def by_hand(plan: Plan, _: None) -> tuple[str, ...]:
 
 def do(context: Context, _: None) -> Outcome:
     """Returns where it lies, as ``HOST:PATH``."""
-    return power.optional(context, "no snapshot was put on the hosts", lambda: _everywhere(context), share=0.6)
+    return power.optional(
+        context,
+        Reason(code="snapshot-not-saved", text="no snapshot was put on the hosts"),
+        lambda: _everywhere(context),
+        share=0.6,
+    )
 
 
 def _everywhere(context: Context) -> Outcome:
@@ -46,9 +52,20 @@ def _everywhere(context: Context) -> Outcome:
     ship.send(
         context, owner, str(path), [copy for copy in copies if copy[0] != owner], host.call(files.sha256_of, path)
     )
-    return Outcome(
+    result = Outcome(
         done=tuple(f"{member.host}:{copy}" for member, copy in copies),
-        warnings=() if isinstance(db.checked, Checked) else (f"the snapshot was not read in full on {owner.host}",),
+    )
+    return with_warnings(
+        result,
+        ()
+        if isinstance(db.checked, Checked)
+        else (
+            Reason(
+                code="snapshot-not-verified",
+                subject=owner.host,
+                text=f"the snapshot was not read in full on {owner.host}",
+            ),
+        ),
     )
 
 

@@ -26,10 +26,11 @@ def by_hand(plan: Plan, _: None) -> tuple[str, ...]:
 
 def do(context: Context, _: None) -> Confirmed:
     """Ask; a no leaves everything as it is, fenced and prepared."""
-    warned = "".join(f"{warning}.\n" for warning in pin_images.warnings(context.journal))
+    warned = "".join(f"{warning.text}.\n" for warning in pin_images.warnings(context.journal))
     if not context.ask(warned + text(context)):
         raise StoppedMidway(
             "not confirmed",
+            code="not-confirmed",
             changed="etcd is fenced, and everything is prepared; no member's data was changed",
             hint=f"requorum resume {context.plan.run} asks again, requorum rollback {context.plan.run} lifts the fences",
         )

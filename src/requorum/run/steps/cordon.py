@@ -2,6 +2,7 @@
 
 from requorum.kubernetes import nodes
 from requorum.procedures.values import Plan
+from requorum.reasons import Reason
 from requorum.run import power
 from requorum.run.context import Context
 from requorum.run.power import Outcome
@@ -23,7 +24,7 @@ def do(context: Context, _: None) -> Outcome:
         before = tuple(node.name for node in every if node.spec.unschedulable and not node.cordoned_by_us)
         return Outcome(done=tuple(node.name for node in every if node.name not in before), left=before)
 
-    return power.optional(context, "not every node was cordoned", cordon)
+    return power.optional(context, Reason(code="nodes-not-cordoned", text="not every node was cordoned"), cordon)
 
 
 STEP = StepType(

@@ -7,6 +7,7 @@ from requorum.errors import RequorumError
 from requorum.kubernetes import nodes
 from requorum.kubernetes.kubectl import Kubectl
 from requorum.procedures.values import Plan
+from requorum.reasons import Reason, add_warnings, with_warnings
 from requorum.run import power
 from requorum.run.context import Context
 from requorum.run.power import Outcome
@@ -25,8 +26,12 @@ def by_hand(plan: Plan, _: None) -> tuple[str, ...]:
 def do(context: Context, _: None) -> Outcome:
     """Raises RequorumError where pods are left, unless the operator lets the run go on."""
     if not (cordoned := cordon.STEP.of(context.journal)) or cordoned.warnings:
-        return Outcome(warnings=("no node was drained",))  # kubectl would cordon them in its own name
-    outcome = power.optional(context, "not every node was drained", lambda: _all(context))
+        return add_warnings(
+            Outcome(), Reason(code="nodes-not-drained", text="no node was drained")
+        )  # kubectl would cordon them in its own name
+    outcome = power.optional(
+        context, Reason(code="nodes-not-drained", text="not every node was drained"), lambda: _all(context)
+    )
     if not outcome.left or context.plan.power.force:
         return outcome
     question = "\n".join([*outcome.warnings, "If you go on, those pods end with their machines."])
@@ -45,10 +50,17 @@ def _all(context: Context) -> Outcome:
         names = [node.name for node in ready if node.control_plane == last]
         with ThreadPoolExecutor(AT_ONCE) as pool:
             held.update(zip(names, pool.map(lambda name: _one(context, kubectl, name, deadline), names), strict=True))
-    return Outcome(
+    result = Outcome(
         done=tuple(name for name, why in held.items() if not why),
         left=tuple(name for name, why in held.items() if why),
-        warnings=tuple(f"{name} was not drained in time: {why}" for name, why in held.items() if why),
+    )
+    return with_warnings(
+        result,
+        (
+            Reason(code="nodes-not-drained", subject=name, text=f"{name} was not drained in time: {why}")
+            for name, why in held.items()
+            if why
+        ),
     )
 
 

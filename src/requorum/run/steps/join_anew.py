@@ -11,6 +11,7 @@ from requorum.errors import RequorumError
 from requorum.procedures.values import Plan, PlanMember
 from requorum.proof import prove
 from requorum.proof.prove import Proof
+from requorum.reasons import add_warnings
 from requorum.run import membership, room
 from requorum.run.context import Context
 from requorum.run.steps import (
@@ -100,7 +101,7 @@ def _proven(context: Context, members: Sequence[PlanMember]) -> Proof:
     proof = prove.prove(asked, 0, context.dead, quiet=False)
     if made := room.make(context, asked, proof):
         proof = prove.compare(asked)
-        proof = replace(proof, warnings=(*proof.warnings, *made))
+        proof = add_warnings(proof, *made)
     return proof
 
 

@@ -65,6 +65,7 @@ def _gate_image(context: Context, member: PlanMember) -> None:
     if why := kubelet.lacks_image(context.host(member), member.pod_image):
         raise Refused(
             f"{member.name} could not start: {why}",
+            code="start-blocked",
             changed="nothing was changed",
             hint="bring it, then type the command again",
         )
@@ -76,6 +77,7 @@ def _gate_programs(context: Context, member: PlanMember) -> None:
     if named and opens and member.deployment.sealed_by and named.minor != member.tools.minor:
         raise Refused(
             f"{named.folder} holds etcd {named.version}, and the data takes {member.tools.minor}",
+            code="version-mismatch",
             changed="nothing was changed",
             hint=f"--etcd-dir DIR with etcd, etcdctl and etcdutl of {member.tools.minor}",
         )

@@ -20,6 +20,7 @@ from requorum.procedures.make import make_plan
 from requorum.procedures.values import Plan
 from requorum.procedures.weaker import weaker
 from requorum.procedures.without import without
+from requorum.reasons import reasons_of, with_warnings
 from requorum.run.context import Context
 from requorum.run.steptype import StepType
 from requorum.survey import gather
@@ -47,19 +48,24 @@ def do(context: Context, _: None) -> LastLook:
         now = plan_now(agreed, survey, verdict)
     except RequorumError as err:
         raise Refused(
-            f"what the disks say now is not what the plan was made from: {err.message}", changed=changed, hint=back
+            f"what the disks say now is not what the plan was made from: {err.message}",
+            code="plan-outdated",
+            changed=changed,
+            hint=back,
         ) from err
     less = weaker(agreed, now)
     decided = inforce.decision(agreed, now, less, witnesses(verdict))
     if bare := inforce.without_programs(agreed, inforce.decided_on(agreed, decided)):
         raise Refused(
             f"{', '.join(bare)} can be started now and could not before, and has no programs of etcd",
+            code="binaries-missing",
             changed=changed,
             hint=back,
         )
     if less and context.yes:
         raise Refused(
             f"the disks, read again in full, promise less than the plan that was agreed to: {'; '.join(less)}",
+            code="plan-weaker",
             changed=changed,
             hint=f"{back}; requorum resume {agreed.run}, without --yes, asks you on a terminal",
         )
@@ -87,7 +93,9 @@ def plan_now(agreed: Plan, survey: Survey, verdict: Verdict) -> Plan:
     Raises RequorumError where there is none: a gate forbids it, or nothing is left to rebuild from.
     """
     if verdict.cluster_id != agreed.cluster_id:
-        raise Refused(f"the cluster id is {verdict.cluster_id:x}, it was {agreed.cluster_id:x}")
+        raise Refused(
+            f"the cluster id is {verdict.cluster_id:x}, it was {agreed.cluster_id:x}", code="cluster-id-changed"
+        )
     wanted = agreed.source.id if agreed.source else ""
     source = next((source for source in verdict.sources if source.id == wanted), None)
     keeps = source is not None and (agreed.named or not _loses_less(verdict, source))
@@ -102,8 +110,12 @@ def plan_now(agreed: Plan, survey: Survey, verdict: Verdict) -> Plan:
         source_id=wanted if keeps else "",
         named=agreed.named and keeps,
     )
-    kept = tuple(warning for warning in now.warnings if not warning.startswith(tuple(f"{name} is off" for name in out)))
-    return replace(now, seen_revision=agreed.seen_revision, warnings=kept, powered_off=agreed.powered_off)
+    kept = [
+        reason
+        for reason in reasons_of(now)
+        if not (reason.code in ("member-off", "member-dropped") and reason.subject in out)
+    ]
+    return with_warnings(replace(now, seen_revision=agreed.seen_revision, powered_off=agreed.powered_off), kept)
 
 
 def _loses_less(verdict: Verdict, source: Source) -> bool:

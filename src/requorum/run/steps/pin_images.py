@@ -10,6 +10,7 @@ from requorum.errors import RequorumError, Unreachable
 from requorum.hosts import images
 from requorum.hosts.connection import Connection
 from requorum.procedures.values import Plan, PlanHost, images_of
+from requorum.reasons import Reason
 from requorum.run.context import Context
 from requorum.run.journal import Journal
 from requorum.run.steptype import StepType
@@ -64,15 +65,19 @@ def unpin(connection: Connection, run: str) -> None:
         connection.call(images.unpin, kubelet.read(connection).socket, run)
 
 
-def warnings(journal: Journal) -> list[str]:
+def warnings(journal: Journal) -> list[Reason]:
     """The hosts on which kubelet will begin to make room, and what helps."""
     return [
-        f"{host.name}: {pinned.pressure}: make room there; "
-        + (
-            f"the images of the pods that this run stops are pinned until requorum cleanup {journal.plan.run} (an old "
-            f"containerd ignores pins: there a spare is kept, if it still has the image's layers)"
-            if pinned.images
-            else "the images of the pods that this run stops could not be pinned, and may have to be pulled again"
+        Reason(
+            code="disk-pressure",
+            subject=host.name,
+            text=f"{host.name}: {pinned.pressure}: make room there; "
+            + (
+                f"the images of the pods that this run stops are pinned until requorum cleanup {journal.plan.run} (an old "
+                f"containerd ignores pins: there a spare is kept, if it still has the image's layers)"
+                if pinned.images
+                else "the images of the pods that this run stops could not be pinned, and may have to be pulled again"
+            ),
         )
         for host in journal.plan.hosts
         if (pinned := STEP.of(journal, host.name)) and pinned.pressure

@@ -7,6 +7,7 @@ from requorum.procedures.make import seen_warning
 from requorum.procedures.values import Plan
 from requorum.proof import aftercare, prove
 from requorum.proof.prove import Proof
+from requorum.reasons import Reason, add_warnings, reasons_of
 from requorum.run import membership, room
 from requorum.run.by_hand import ctl
 from requorum.run.context import Context
@@ -65,15 +66,15 @@ def do(context: Context, _: None) -> Proof:
         proof = prove.compare(context.asked(), context.least_revision, quiet=quiet, later=later)
     if context.plan.kind != "replace member":
         proof = replace(proof, notes=aftercare.look(context.asked()[0]))
-    proof = replace(proof, warnings=(*proof.warnings, *told, *made))
+    proof = add_warnings(proof, *told, *made)
     plan = context.plan
     reached = proof.revision - plan.bump
-    if reached < plan.seen_revision and not any("was served once" in warning for warning in plan.warnings):
-        proof = replace(proof, warnings=(*proof.warnings, seen_warning(plan.seen_revision, reached)))
+    if reached < plan.seen_revision and not any(reason.code == "seen-revision-lost" for reason in reasons_of(plan)):
+        proof = add_warnings(proof, seen_warning(plan.seen_revision, reached))
     return proof
 
 
-def _make_known(context: Context) -> list[str]:
+def _make_known(context: Context) -> list[Reason]:
     """Tell the cluster the new peer URLs of members that moved, where they do not join without it: then it is not left to the
     operator, as nothing would come of the run. Returns what was done; done again, it changes nothing."""
     out = []
@@ -90,8 +91,12 @@ def _make_known(context: Context) -> list[str]:
             if peer is not None and not set(urls) & set(peer.peer_urls):
                 membership.ctl(context, speakers, "member", "update", f"{peer.id:x}", f"--peer-urls={','.join(urls)}")
                 out.append(
-                    f"{peer.name} did not join while the cluster knew it at {', '.join(peer.peer_urls)}: it was made known "
-                    f"at {', '.join(urls)} (member update)"
+                    Reason(
+                        code="peer-url-updated",
+                        subject=asked.name,
+                        text=f"{peer.name} did not join while the cluster knew it at {', '.join(peer.peer_urls)}: "
+                        f"it was made known at {', '.join(urls)} (member update)",
+                    )
                 )
     return out
 

@@ -6,6 +6,7 @@ from requorum.errors import RequorumError
 from requorum.procedures.values import Plan
 from requorum.proof import prove
 from requorum.proof.prove import Asked, Proof
+from requorum.reasons import Reason, add_warnings, reasons_of, with_warnings
 from requorum.run.context import Context
 from requorum.run.steps import prove as proof_step
 from requorum.run.steptype import StepType
@@ -19,6 +20,7 @@ class Back:
     proof: Proof | None = None
     as_certified: bool = False
     warnings: tuple[str, ...] = ()
+    warning_reasons: tuple[Reason, ...] = ()
 
 
 def by_hand(plan: Plan, _: None) -> tuple[str, ...]:
@@ -31,10 +33,19 @@ def do(context: Context, _: None) -> Back:
     try:
         proof = prove.prove(members, context.least_revision, context.dead, quiet=False)
     except prove.WantsUser as err:
-        return Back(warnings=(f"the members were not compared: {err.message}",))
+        return add_warnings(
+            Back(), Reason(code="members-not-compared", text=f"the members were not compared: {err.message}")
+        )
     voter = next(member for member, row in zip(members, proof.rows, strict=True) if not row.learner)
     same = certificate is not None and _as_certified(voter, proof, certificate)
-    return Back(proof=proof, as_certified=same, warnings=(*proof.warnings, *filter(None, [proof.refuses_writes])))
+    alarm = [Reason(code="alarm-active", text=proof.refuses_writes)] if proof.refuses_writes else []
+    return with_warnings(
+        Back(
+            proof=proof,
+            as_certified=same,
+        ),
+        (*reasons_of(proof), *alarm),
+    )
 
 
 def _as_certified(member: Asked, proof: Proof, certificate: PowerOff) -> bool:

@@ -134,6 +134,7 @@ def _audited(context: Context, host: Connection, built: Path) -> Audit:
     if audited.differ and not plan.named:
         raise Refused(
             f"{context.source.id} was built, and does not hold what other disks hold: {'; '.join(audited.differ)}",
+            code="source-differs",
             changed=f"etcd is fenced on {', '.join(member.name for member in plan.members)}; no member's data was changed",
             hint=f"keep every disk; requorum rollback {plan.run} lifts the fences; a source that you name yourself "
             f"(requorum plan --source ID) is taken in spite of what others hold",

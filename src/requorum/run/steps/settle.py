@@ -7,11 +7,13 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 
 from requorum.errors import RequorumError
+from requorum.etcd import output
 from requorum.hosts import machine
 from requorum.hosts.everywhere import at_once, in_time
 from requorum.procedures.values import Plan
 from requorum.proof import prove
 from requorum.proof.prove import Asked
+from requorum.reasons import Reason, add_warnings, with_warnings
 from requorum.run import power
 from requorum.run.by_hand import ctl
 from requorum.run.context import Context
@@ -31,6 +33,7 @@ class Settled:
     revision: int = 0
     compacted: int = 0
     warnings: tuple[str, ...] = ()
+    warning_reasons: tuple[Reason, ...] = ()
     notes: tuple[str, ...] = ()
 
 
@@ -50,7 +53,9 @@ def do(context: Context, _: None) -> Settled:
     if len(running) < len(context.members) and (before := STEP.of(context.journal)):
         return before
     if 2 * len(running) <= len(context.members):
-        return Settled(warnings=("the members were not compared: no quorum ran",))
+        return add_warnings(
+            Settled(), Reason(code="members-not-compared", text="the members were not compared: no quorum ran")
+        )
     try:
         seconds = (context.deadline - time.monotonic()) / 3
         return in_time(lambda: _settle(context, at_once(context.asked_of, running)), seconds)
@@ -59,7 +64,9 @@ def do(context: Context, _: None) -> Settled:
             with contextlib.suppress(RequorumError, OSError):
                 at_once(lambda member: power.let_in(context.host(member), member), running)
             raise
-        return Settled(warnings=(f"the members were not found to agree: {err}",))
+        return add_warnings(
+            Settled(), Reason(code="members-not-compared", text=f"the members were not found to agree: {err}")
+        )
 
 
 def _settle(context: Context, members: Sequence[Asked]) -> Settled:
@@ -68,12 +75,17 @@ def _settle(context: Context, members: Sequence[Asked]) -> Settled:
     _renew_leases(members)
     quiet = power.until(context, lambda: _is_quiet(members), WRITER_SECONDS, bool)
     proof = prove.compare(members, as_newest=quiet)
-    return Settled(
+    result = Settled(
         hash=proof.hash,
         revision=proof.revision,
         compacted=proof.compacted,
-        warnings=() if quiet else ("a client wrote until etcd stopped: next time, stop it first",),
         notes=(f"clients were still connected, and were shut out: {', '.join(shut_out)}",) if shut_out else (),
+    )
+    return with_warnings(
+        result,
+        ()
+        if quiet
+        else (Reason(code="client-still-writing", text="a client wrote until etcd stopped: next time, stop it first"),),
     )
 
 
@@ -94,7 +106,7 @@ def _renew_leases(members: Sequence[Asked]) -> None:
     leader = next((member for member, row in zip(members, rows, strict=True) if row.leader), None)
     follower = next((row for row in rows if not row.leader and not row.learner), None)
     with contextlib.suppress(RequorumError):
-        if leader and follower and not prove.tell(leader, "lease", "list").startswith("found 0 "):
+        if leader and follower and not prove.tell(leader, "lease", "list").startswith(output.NO_LEASES):
             prove.tell(leader, "move-leader", follower.id)
 
 

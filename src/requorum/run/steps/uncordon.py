@@ -6,6 +6,7 @@ from requorum.kubernetes.kubectl import SECONDS, Kubectl
 from requorum.kubernetes.objects import some
 from requorum.procedures.values import Plan
 from requorum.proof import aftercare
+from requorum.reasons import Reason, add_warnings, with_warnings
 from requorum.run import power
 from requorum.run.context import Context
 from requorum.run.power import Outcome
@@ -31,7 +32,7 @@ def do(context: Context, _: None) -> Outcome:
         why = "; ".join([err.message, *aftercare.look(context.asked_of(context.plan.speaker))])
         if context.plan.power.cordoned:
             raise RequorumError(f"etcd is back, and nodes stay cordoned: {why}", hint=err.hint) from err
-        return Outcome(warnings=(f"the nodes were not looked at: {why}",))
+        return add_warnings(Outcome(), Reason(code="nodes-not-checked", text=f"the nodes were not looked at: {why}"))
 
 
 def _uncordon(context: Context, kubectl: Kubectl) -> Outcome:
@@ -49,18 +50,22 @@ def _uncordon(context: Context, kubectl: Kubectl) -> Outcome:
     every = nodes.listed(kubectl)
     ours = [node.name for node in every if node.cordoned_by_us]
     power.until(context, lambda: nodes.cordon(kubectl, ours, on=False), SECONDS)
-    return Outcome(
+    result = Outcome(
         done=tuple(ours),
         left=tuple(node.name for node in every if node.spec.unschedulable and not node.cordoned_by_us),
-        warnings=tuple(_not_back(kubectl, name) for name in gone),
         notes=(f"{len(every) - len(gone)} of {len(every)} nodes are Ready",),
     )
+    return with_warnings(result, (_not_back(kubectl, name) for name in gone))
 
 
-def _not_back(kubectl: Kubectl, name: str) -> str:
+def _not_back(kubectl: Kubectl, name: str) -> Reason:
     pods = nodes.pods_on(kubectl, name)
     bound = f", nor are its pods ({some(pods)})" if pods else ""
-    return f"node {name} is not back{bound}: switch it on; if it is gone for good: kubectl delete node {name}"
+    return Reason(
+        code="node-not-ready",
+        subject=name,
+        text=f"node {name} is not back{bound}: switch it on; if it is gone for good: kubectl delete node {name}",
+    )
 
 
 STEP = StepType(

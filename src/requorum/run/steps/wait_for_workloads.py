@@ -5,6 +5,7 @@ from requorum.kubernetes import nodes
 from requorum.kubernetes.objects import some
 from requorum.procedures.values import Plan
 from requorum.proof import aftercare
+from requorum.reasons import Reason, add_warnings, with_warnings
 from requorum.run import power
 from requorum.run.context import Context
 from requorum.run.power import Outcome
@@ -31,10 +32,17 @@ def do(context: Context, _: None) -> Outcome:
         )
     except RequorumError as err:
         context.go_on()
-        return Outcome(warnings=(f"the workloads were not looked at: {err.message}",))
-    return Outcome(
-        warnings=(f"not all pods are ready: {some(short)}; kubectl get events -A says why",) if short else (),
+        return add_warnings(
+            Outcome(), Reason(code="workloads-not-checked", text=f"the workloads were not looked at: {err.message}")
+        )
+    result = Outcome(
         notes=aftercare.look(context.asked_of(context.plan.speaker)),
+    )
+    return with_warnings(
+        result,
+        (Reason(code="pods-not-ready", text=f"not all pods are ready: {some(short)}; kubectl get events -A says why"),)
+        if short
+        else (),
     )
 
 

@@ -1,0 +1,26 @@
+"""Strings that etcd and etcdctl print, which have no code to match instead.
+
+Runs on the hosts too: Python 3.8, standard library only.
+"""
+
+NO_USER = "user name is empty"
+"""The error for a request without credentials while authentication is enabled."""
+COMPACTED = "has been compacted"
+"""The error for a revision at or below the compaction point."""
+UNHEALTHY_CLUSTER = "unhealthy cluster"
+"""The error for a membership change until all members have been connected for a few seconds."""
+NOT_FOR_LEARNER = "not supported for learner"
+"""The error for a request that only a voter serves."""
+NO_LEASES = "found 0 "
+"""How the output of ``etcdctl lease list`` begins when there is no lease."""
+SHUTTING_DOWN = "shutting down"
+"""Logged when etcd has received a signal to stop."""
+LATE_HEARTBEAT = "heartbeat on time"
+"""Logged when the leader has sent a heartbeat late."""
+RAFT_STARTED = "newRaft "
+"""How the log message begins that gives raft's state at startup."""
+
+
+def is_fatal(log: str) -> bool:
+    """Return whether server log text has a panic or a fatal error."""
+    return any(mark in log for mark in ("panic:", '"level":"fatal"', '"level":"panic"'))
