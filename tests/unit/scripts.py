@@ -12,7 +12,8 @@ One line for each member, by words: ``m1 db 90 log 1-100``. Entry N writes revis
 Other lines: ``fork 80: m1 | m2 m3`` (the logs differ from entry 80 on, though not in terms), ``snapshot N`` (a saved snapshot
 at revision N), ``compared 40: m1 a | m2 b`` (what members hold up to a revision), ``seen N`` (a revision that was served).
 
-Behind ``=>`` stand the row of the table and the verdict; each line after that must be found in what is said.
+Behind ``=>`` stand the row of the table and the verdict; each line after that must be found in what is said. A line that begins
+with ``code`` lists codes that the verdict must have instead: of its row, its findings, or the loss of its best source.
 """
 
 import dataclasses
@@ -153,6 +154,12 @@ def everything(verdict: Verdict) -> str:
     return "\n".join([verdict.summary, *verdict.proof, *loss, *findings])
 
 
+def codes(verdict: Verdict) -> set[str]:
+    """Return the codes of the verdict's row, its findings and the loss of its best source."""
+    loss = [code for source in verdict.sources[:1] for code in (source.loss.unproven_code, source.loss.unknown_code)]
+    return {verdict.rule_code, *loss, *(finding.code for finding in verdict.findings)}
+
+
 def play(text: str) -> None:
     """Assert that a script holds."""
     script = parse(text)
@@ -160,7 +167,7 @@ def play(text: str) -> None:
     told = everything(verdict)
     assert (verdict.rule, verdict.kind) == (script.rule, script.kind), told
     for one in script.said:
-        if one.startswith("not "):
-            assert one.removeprefix("not ") not in told, told
+        if one.startswith("code "):
+            assert set(one.split()[1:]) <= codes(verdict), codes(verdict)
         else:
             assert one in told, told

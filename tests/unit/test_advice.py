@@ -78,7 +78,7 @@ class TestAhead:
 
     def test_what_runs_is_not_held_against_the_others(self) -> None:
         """A member that runs and does not answer goes on while the others are asked."""
-        third = member(3, db(80), log(3, 300, commit=290))
+        third = member(3, db(105), log(3, 105, commit=100))
         assert not isinstance(third.process, Unknown)
         third = replace(third, process=replace(third.process, pids=(7,)))
         assert ahead.why(survey(serving(1), serving(2), third), third) == ""
@@ -244,7 +244,7 @@ class TestHowItEnds:
 )
 def test_quorum_of_members_that_this_user_may_not_read(why: str, told: str) -> None:
     """They may serve all the same."""
-    unknown = Unknown(unknown=why)
+    unknown = Unknown(code="denied" if "denied" in why else "absent", unknown=why)
     those = survey(*(replace(lost(number), db=unknown, log=unknown) for number in (1, 2, 3)))
     (first, *_) = advice.about_quorum(those, decide(those), "")
     assert first.text.startswith(told)

@@ -1214,7 +1214,7 @@ def test_a_db_that_does_not_count_holds_nothing_more(value: str, rule: str) -> N
 def test_an_old_disk_beside_a_rebuilt_cluster_is_no_false_quorum() -> None:
     """A rebuild gives the cluster a new id, and its log begins again: a member that was off comes back with the old one."""
     serving = [dataclasses.replace(sound(n), live=alive(n)) for n in (1, 2)]
-    old = member(3, db(9000), log(3, 9000, cluster=FOREIGN))
+    old = member(3, db(9000, revision=90), log(3, 9000, cluster=FOREIGN))
     verdict = decide(survey(*serving, old))
     assert (verdict.rule, verdict.kind) == ("E", values.REPLACE_MEMBERS), verdict.summary
 
@@ -1346,7 +1346,8 @@ def test_a_disk_of_the_cluster_before_a_restore() -> None:
     began = dataclasses.replace(log(1, 100, cluster=FOREIGN), restored_at=3)
     serving = [
         dataclasses.replace(
-            member(n, db(100, revision=300), dataclasses.replace(began, member_id=n)), live=alive(n, cluster=FOREIGN)
+            member(n, db(100, revision=300), dataclasses.replace(began, member_id=n)),
+            live=dataclasses.replace(alive(n, cluster=FOREIGN), revision=300),
         )
         for n in (1, 2)
     ]

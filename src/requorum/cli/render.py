@@ -87,9 +87,9 @@ def survey_and_verdict(
             out.print(f"   and {len(verdict.sources) - len(shown)} more")
     if explain:
         out.print()
-        for fact, others in facts_of(verdict.rule):
+        for fact, others in facts_of(verdict.rule_code):
             out.item("- ", fact + (f" (so not rule {', '.join(others)})" if others else ""))
-        for line in (f"rule {verdict.rule}: {why_of(verdict.rule)}", *verdict.proof):
+        for line in (f"rule {verdict.rule}: {why_of(verdict.rule_code)}", *verdict.proof):
             out.item("- ", line)
     elif verdict.proof:
         out.print("", "why: the same with --explain", sep="\n")

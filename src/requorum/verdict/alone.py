@@ -9,6 +9,7 @@ from dataclasses import dataclass
 
 from requorum.survey.evidence import LiveEvidence, LogEvidence, MemberEvidence
 from requorum.verdict.claims import restored_beside
+from requorum.verdict.codes import Doubt, Reason
 from requorum.verdict.membership import Electorate
 from requorum.verdict.witnesses import enough, majority, read_to_end
 
@@ -109,7 +110,7 @@ def _goes_on(member: MemberEvidence, found: Parting, head: MemberEvidence) -> bo
     )
 
 
-def unproven(cluster: Electorate, members: Sequence[MemberEvidence]) -> str:
+def unproven(cluster: Electorate, members: Sequence[MemberEvidence]) -> Doubt | None:
     """Why acknowledged writes may be gone that the head of a history threw away: too few of those that voted before are there
     to show what else they had. Where they hold anything behind it, that is another history."""
     head = cluster.head
@@ -120,7 +121,7 @@ def unproven(cluster: Electorate, members: Sequence[MemberEvidence]) -> str:
     ]
     found = parting(head, ours) if head is not None else None
     if found is None or head is None:
-        return ""
+        return None
     committed = max(found.index - 1, *(member.log.commit for member in ours if isinstance(member.log, LogEvidence)), 0)
     short = sorted(
         member.name
@@ -132,24 +133,27 @@ def unproven(cluster: Electorate, members: Sequence[MemberEvidence]) -> str:
         and not forced(member.log)[0]
     )
     if len(found.before) - len(short) < majority(len(found.before)):
-        return (
+        return Reason(
+            "forced-member",
             f"{head.name} {found.how}, and of those that voted before, {' and '.join(short)} end before entry {committed}, which "
-            f"a majority held: disks went back in time, and nobody knows what else was on them"
+            f"a majority held: disks went back in time, and nobody knows what else was on them",
         )
     read = tell_all(ours, found.before, founders_of(members))
     more = [member for member in ours if found.index and _goes_on(member, found, head)]
     without = read - {member.log.member_id for member in more if isinstance(member.log, LogEvidence)}
     if more and len(found.before) - len(without) >= majority(len(found.before)):
-        return (
+        return Reason(
+            "forced-member",
             f"{head.name} {found.how}, and {' and '.join(sorted(member.name for member in more))} held entries from there on "
-            f"that it never had: nobody voted for its own terms"
+            f"that it never had: nobody voted for its own terms",
         )
     wanted = enough(len(found.before))
     if len(read) >= wanted:
-        return ""
-    return (
+        return None
+    return Reason(
+        "forced-member",
         f"{head.name} {found.how}: what it did not know to be committed then is gone from it; of those that voted before, "
-        f"{len(read)} can tell what that was, and {wanted} are needed"
+        f"{len(read)} can tell what that was, and {wanted} are needed",
     )
 
 

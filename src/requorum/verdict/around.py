@@ -25,7 +25,8 @@ from requorum.survey.evidence import (
     Survey,
     Unknown,
 )
-from requorum.verdict.codes import FindingCode
+from requorum.verdict.codes import FindingCode, Reason
+from requorum.verdict.rules import Read
 from requorum.verdict.values import Finding, Level
 
 P = ParamSpec("P")
@@ -222,13 +223,15 @@ def moved_away(survey: Survey) -> str:
     )
 
 
-def hidden(survey: Survey) -> str:
-    """What there may be where there is no source: something was set aside, or was not looked at. Empty where neither is so."""
+def hidden(survey: Survey) -> Reason[Read] | None:
+    """Return why data may exist although no source was found: it was set aside, or was not read."""
     if run := _set_aside(survey):
-        return run
+        return Reason("not set aside", run)
     if any(unread(member) for member in survey.members):
-        return "nothing that was read can be used, but not all could be read (see the warnings)"
-    return ""
+        return Reason(
+            "not leftovers", "nothing that was read can be used, but not all could be read (see the warnings)"
+        )
+    return None
 
 
 def _set_aside(survey: Survey) -> str:
@@ -273,7 +276,7 @@ def unread(member: MemberEvidence) -> bool:
     """Whether something around a member's data was not looked at; one that was surveyed before this was looked for, and one
     that has no data dir at all, hides nothing that we know of."""
     if isinstance(member.around, Unknown):
-        return bool(member.data_dir) and member.around.unknown != "not looked for"
+        return bool(member.data_dir) and member.around.code != "skipped"
     return bool(member.around.unread)
 
 

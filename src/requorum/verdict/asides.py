@@ -10,6 +10,7 @@ from requorum.survey.compared import held_alone
 from requorum.survey.evidence import Comparison, DbEvidence, Footing, Fork, LogEvidence, MemberEvidence, Run
 from requorum.survey.lineage import agrees, fork_of, highest_revision, of_one_log, restored_at
 from requorum.survey.runs import count, union, within
+from requorum.verdict.codes import Doubt, Reason
 from requorum.verdict.membership import Electorate
 from requorum.verdict.whichcluster import of_these
 
@@ -165,20 +166,24 @@ def _behind_its_log(member: MemberEvidence, cluster: Electorate, end: int) -> in
     return max(min(member.db.applied_index - end, member.db.last_revision - 1), 0)
 
 
-def unread(cluster: Electorate, forks: Sequence[Fork], members: Sequence[MemberEvidence]) -> str:
+def unread(cluster: Electorate, forks: Sequence[Fork], members: Sequence[MemberEvidence]) -> Doubt | None:
     """That another history, or a cluster that one of these became, goes on behind what can be read of its log: nobody can tell
     how much was acknowledged there."""
     for member in later(cluster, members):
         if not isinstance(member.log, LogEvidence) or not member.log.end_is_read:
-            return f"{member.name} became another cluster, and no log tells all that was acknowledged there"
+            return Reason(
+                "other-timeline-unreadable",
+                f"{member.name} became another cluster, and no log tells all that was acknowledged there",
+            )
     for member in cluster.rivals:
         if cluster.head is not None and isinstance(member.log, LogEvidence) and not member.log.end_is_read:
             fork = fork_of(member, cluster.head, forks)
-            return (
+            return Reason(
+                "other-timeline-unreadable",
                 f"{member.name} tells another history from entry {fork} on, and its log cannot be read to its end: more may have "
-                f"been acknowledged there"
+                f"been acknowledged there",
             )
-    return ""
+    return None
 
 
 def _parted_from(log: LogEvidence, head: MemberEvidence, fork: int) -> int:

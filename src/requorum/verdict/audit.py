@@ -4,6 +4,9 @@ The ranking follows one history and counts what lies behind a source on it. This
 entry that any disk holds, and asks of each whether the choice has it. What it has not must be in the loss that was promised,
 or have been replaced by right: by an entry of a later term, of a log that goes on, and below nothing that is known to be
 committed where it stands. The records of the dbs are held against the promised revision in the same way.
+
+A snapshot's index may be from another incarnation of the cluster, so it is compared by revision: it lacks what a db holds after
+the last revision that they share, and every entry which that db lacks.
 """
 
 from bisect import bisect_left, bisect_right
@@ -43,20 +46,25 @@ class _Choice:
         return next((term for first, last, term in self.spans if first <= index <= last), 0)
 
 
-def audit_source(survey: Survey, source: Source) -> str:
-    """What a source lacks beyond the loss that it was called with; empty when the two computations agree."""
-    return _audited(survey, source)[1]
+def audit_source(survey: Survey, source: Source, cluster: int = 0) -> str:
+    """What a source lacks beyond the loss that it was called with; empty when the two computations agree.
+
+    A snapshot has no cluster ID, so ``cluster`` names the cluster whose disks it is compared with; 0 means all disks.
+    """
+    return _audited(survey, source, cluster)[1]
 
 
-def missed(survey: Survey, source: Source) -> int:
+def missed(survey: Survey, source: Source, cluster: int = 0) -> int:
     """How many writes a source lacks by this computation beyond the loss that it was called with."""
-    count = _audited(survey, source)[0]
+    count = _audited(survey, source, cluster)[0]
     return max(count - source.loss.at_most, 0)
 
 
-def _audited(survey: Survey, source: Source) -> tuple[int, str]:
-    if source.last_resort or not source.loss.known or source.kind == "snapshot":
+def _audited(survey: Survey, source: Source, cluster: int = 0) -> tuple[int, str]:
+    if source.last_resort or not source.loss.known:
         return 0, ""
+    if source.kind == "snapshot":
+        return _of_snapshot(survey, source, cluster)
     logs = {member.name: member.log for member in survey.members if isinstance(member.log, LogEvidence)}
     pieces = [(piece.member, piece.first, piece.last) for piece in source.pieces]
     if not pieces and source.to_index > source.from_index:
@@ -74,6 +82,31 @@ def _audited(survey: Survey, source: Source) -> tuple[int, str]:
         at_most=source.loss.at_most,
     )
     return _judged(survey, choice)
+
+
+def _of_snapshot(survey: Survey, source: Source, cluster: int) -> tuple[int, str]:
+    """Count the writes that a snapshot lacks, starting from the trustworthy db with the highest revision."""
+    dbs = [
+        (member, member.db)
+        for member in survey.members
+        if isinstance(member.db, DbEvidence) and member.db.sound
+        if not isinstance(member.log, LogEvidence) or cluster in (0, member.log.cluster_id)
+        if not _contradicted(member) and not _outvoted(member, survey)
+    ]
+    base, floor, revision, shared = "", 0, 1, source.revision
+    if dbs:
+        member, db = max(dbs, key=lambda pair: (pair[1].last_revision, pair[1].applied_index))
+        base, floor, revision = member.name, db.applied_index, db.last_revision
+        agreed, differ = _alike(survey, base, source.id)
+        shared = max(agreed, 1) if differ else shared
+    choice = _Choice(name=source.id, cluster=cluster, base=base, floor=floor, spans=(), revision=0, at_most=0)
+    lacking, _ = _lacking(survey, choice)
+    count = revision + sum(_size(spans) for spans in lacking.values()) - shared
+    if count <= source.loss.at_most:
+        return 0, ""
+    return count, (
+        f"{source.id} was to lose at most {source.loss.at_most} writes, but the disks hold {count} after revision {shared}"
+    )
 
 
 def audit_start(survey: Survey, start: StartAsIs) -> str:
@@ -110,8 +143,8 @@ def _clipped(log: LogEvidence, first: int, last: int) -> list[tuple[int, int, in
     ]
 
 
-def _judged(survey: Survey, choice: _Choice) -> tuple[int, str]:
-    """Hold the choice against every log and every db: how many writes it lacks, in words; 0 where that is within the promise."""
+def _lacking(survey: Survey, choice: _Choice) -> tuple[dict[int, list[_Span]], set[str]]:
+    """Return the possible writes that the choice lacks, by term, and the members whose WALs contain them."""
     logs = [(member.name, member.log) for member in survey.members if isinstance(member.log, LogEvidence)]
     base = next((log for name, log in logs if name == choice.base), None)
     ours = [log for _, log in logs if choice.cluster in (0, log.cluster_id)]
@@ -127,6 +160,12 @@ def _judged(survey: Survey, choice: _Choice) -> tuple[int, str]:
         for first, last, term in _lacks(log, quiet, base, top, choice, parted, _unheard_from(log, ours), there):
             lacking.setdefault(term, []).append((first, last))
             names.add(name)
+    return lacking, names
+
+
+def _judged(survey: Survey, choice: _Choice) -> tuple[int, str]:
+    """Hold the choice against every log and every db: how many writes it lacks, in words; 0 where that is within the promise."""
+    lacking, names = _lacking(survey, choice)
     count = sum(_size(spans) for spans in lacking.values())
     if count > choice.at_most:
         index = min(first for spans in lacking.values() for first, _ in spans)

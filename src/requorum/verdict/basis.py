@@ -1,10 +1,12 @@
 """Why the highest log holds every acknowledged write, or why that is not proven: the proof as a value."""
 
 from collections.abc import Sequence
+from dataclasses import replace
 
 from requorum.survey.evidence import LogEvidence
 from requorum.survey.lineage import known_commit
 from requorum.survey.merged import last_shared
+from requorum.verdict.codes import Reason, text_of
 from requorum.verdict.identity import member_id
 from requorum.verdict.membership import Electorate
 from requorum.verdict.newest import Newest, behind
@@ -19,7 +21,7 @@ def basis(newest: Newest, cluster: Electorate) -> Basis | None:
     logs = [(member, member.log) for member in cluster.counted if isinstance(member.log, LogEvidence)]
     if newest.log is None:
         return None
-    highest = newest.log
+    highest, excluded = newest.log, cluster.seen.excluded
     witnesses = tuple(
         Witness(
             member=member.name,
@@ -29,7 +31,8 @@ def basis(newest: Newest, cluster: Electorate) -> Basis | None:
             to_end=read_to_end(member),
             unreadable=log.unreadable,
             agrees_to=last_shared(log.runs, highest.runs),
-            excluded=cluster.seen.excluded.get(member.name, ""),
+            excluded=text_of(excluded.get(member.name)),
+            excluded_code=excluded[member.name].code if member.name in excluded else "",
         )
         for member, log in logs
     )
@@ -40,10 +43,12 @@ def basis(newest: Newest, cluster: Electorate) -> Basis | None:
         needed=enough(len(cluster.voters)),
         read=len(cluster.read(cluster.voters)),
         witnesses=witnesses,
-        unproven=newest.doubted,
+        unproven=text_of(newest.doubted),
+        unproven_code=newest.doubted.code if newest.doubted else "",
         assumption=_assumption(cluster.seen.suspects),
         suspects=cluster.seen.suspects,
-        apart=newest.apart,
+        apart=text_of(newest.apart),
+        apart_code=newest.apart.code if newest.apart else "",
         committed=committed,
         may_surface=behind(newest, committed)[0] if committed < newest.last else 0,
         elsewhere=tuple(aside.text for aside in (*newest.aside, *newest.strangers) if aside.writes),
@@ -53,11 +58,15 @@ def basis(newest: Newest, cluster: Electorate) -> Basis | None:
 
 def start_loss(found: Basis | None) -> Loss:
     """What is lost where the members start on their own disks."""
-    if found is not None and found.apart:
-        return Loss(at_most=-1, exact=False, why=(found.apart,), unproven=found.unproven)
-    if found is not None and found.lost_elsewhere:
-        return Loss(at_most=found.lost_elsewhere, exact=False, why=found.elsewhere, unproven=found.unproven)
-    return Loss(at_most=0, exact=True, why=(), unproven=found.unproven if found is not None else "")
+    loss = Loss(at_most=0, exact=True, why=(), unproven="")
+    if found is None:
+        return loss
+    loss = replace(loss, unproven=found.unproven, unproven_code=found.unproven_code)
+    if found.apart:
+        return loss.unbounded(Reason(found.apart_code, found.apart))
+    if found.lost_elsewhere:
+        return replace(loss, at_most=found.lost_elsewhere, exact=False, why=found.elsewhere)
+    return loss
 
 
 def _assumption(suspects: Sequence[str]) -> str:

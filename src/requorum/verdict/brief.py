@@ -38,13 +38,13 @@ def brief(survey: Survey, verdict: Verdict, named: Source | None = None) -> Brie
         return _of_recovery(survey, verdict, what, start_loss(verdict.basis), max(times, default=""))
     if verdict.kind == values.UNDECIDED:
         loss = "not known yet; keep every disk as it is"
-        return Brief(what=verdict.summary, loss=loss, sure="undecided", because=why_of(verdict.rule))
+        return Brief(what=verdict.summary, loss=loss, sure="undecided", because=why_of(verdict.rule_code))
     nothing = verdict.kind == values.NOTHING
     return Brief(
         what=verdict.summary if nothing else f"the cluster runs: {verdict.summary}",
         loss="all that was written since your newest backup" if nothing else "",
         sure="probable" if verdict.probable else "seen",
-        because=_QUICK if verdict.probable else why_of(verdict.rule),
+        because=_QUICK if verdict.probable else why_of(verdict.rule_code),
     )
 
 
@@ -58,7 +58,7 @@ def _sure(verdict: Verdict, loss: Loss) -> tuple[Sureness, str]:
     if loss.unproven or not loss.known or basis is None:
         return "unproven", loss.unproven or "nothing shows how far the cluster had come"
     if verdict.kind == values.UNDECIDED:
-        return "undecided", why_of(verdict.rule)
+        return "undecided", why_of(verdict.rule_code)
     if verdict.probable:
         return "probable", _QUICK
     return "proven", f"{basis.read} of {basis.voters} voters' logs were read to their end ({basis.assumption})"

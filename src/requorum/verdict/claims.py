@@ -20,6 +20,7 @@ from requorum.survey.evidence import (
     Unknown,
 )
 from requorum.survey.lineage import founded, restored_with
+from requorum.verdict.codes import Doubt, Reason
 from requorum.verdict.values import Finding
 
 
@@ -41,22 +42,24 @@ class Claims:
     forced: tuple[str, ...] = ()
 
     @property
-    def apart(self) -> str:
-        """Which of them may have acknowledged what the others do not hold, and why; empty where none has."""
+    def apart(self) -> Doubt | None:
+        """Which of them may have acknowledged what the others do not hold, and why; None where none has."""
         for name, why in self.alone.items():
-            return f"{name}: {why}"
+            return Reason("restored-alone", f"{name}: {why}")
         if self.joined:
             # A write that is bound to a condition, as each of Kubernetes' is, may have been done there and nowhere else.
-            return (
+            return Reason(
+                "restored-member-joined",
                 f"{' and '.join(self.joined)} ran with the others on data that was put there, or restored from a snapshot: what "
-                f"clients were told there, the others may not hold"
+                f"clients were told there, the others may not hold",
             )
         if self.forced:
-            return (
+            return Reason(
+                "forced-member",
                 f"{' and '.join(self.forced)} threw all others out (--force-new-cluster?), and the log does not tell what was "
-                f"written there since: it may have been acknowledged"
+                f"written there since: it may have been acknowledged",
             )
-        return ""
+        return None
 
     @property
     def contradicted(self) -> frozenset[str]:
@@ -365,17 +368,18 @@ def _cannot_be(db: DbEvidence, other: DbEvidence, told: Collection[int], logs: S
 
 
 _Facts = Callable[[DbEvidence], Hashable]
-_SHARED: tuple[tuple[str, _Facts], ...] = (
-    ("cluster version", lambda db: db.cluster_version),
-    ("users and roles", lambda db: db.auth_enabled),
-    ("members", lambda db: frozenset((peer.id, peer.name, peer.peer_urls, peer.learner) for peer in db.peers)),
+_SHARED: tuple[tuple[str, _Facts, bool], ...] = (
+    ("cluster version", lambda db: db.cluster_version, False),
+    ("users and roles", lambda db: db.auth_enabled, False),
+    ("members", lambda db: frozenset((peer.id, peer.name, peer.peer_urls, peer.learner) for peer in db.peers), True),
     (
         "configuration",
         lambda db: (frozenset(db.configuration[0]), frozenset(db.configuration[1])) if db.configuration[0] else None,
+        True,
     ),
 )
 """What the dbs of one cluster have in common, unless an entry that changes it lies between them; None where one does not say:
-etcd 3.4 keeps no configuration in its db, and in an upgrade it runs beside 3.5."""
+etcd 3.4 keeps no configuration in its db, and in an upgrade it runs beside 3.5. The flag marks facts about membership."""
 
 
 def _outvoted(members: Sequence[MemberEvidence]) -> list[tuple[str, str]]:
@@ -385,14 +389,14 @@ def _outvoted(members: Sequence[MemberEvidence]) -> list[tuple[str, str]]:
         return []
     apart = {member.name for member in members if _knows_more_members(member, members)}
     out = []
-    for what, fact in _SHARED:
+    for what, fact, of_membership in _SHARED:
         votes = Counter(said for db in dbs.values() if (said := fact(db)) is not None)
         value, most = votes.most_common(1)[0] if votes else (None, 0)
         if len(votes) > 1 and 2 * most > len(dbs):
             out += [
                 (name, f"its {what} is another than that of most members")
                 for name, db in dbs.items()
-                if fact(db) not in (value, None) and not (name in apart and what in ("members", "configuration"))
+                if fact(db) not in (value, None) and not (name in apart and of_membership)
             ]
     return out
 

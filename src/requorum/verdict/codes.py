@@ -18,6 +18,14 @@ class Reason(Generic[Code]):
     code: Code
     text: str
 
+    def __str__(self) -> str:
+        return self.text
+
+
+def text_of(reason: Reason[str] | None) -> str:
+    """Return the reason's sentence, or an empty string if there is no reason."""
+    return reason.text if reason else ""
+
 
 FindingCode = Literal[
     "",
@@ -284,3 +292,209 @@ class Refusal:
     code: RefusalCode = ""
     text: str = ""
     hint: str = ""
+
+
+DoubtCode = Literal[
+    "",
+    "no-voter-set",
+    "too-few-wals",
+    "no-wal",
+    "no-disk",
+    "committed-on-other-timeline",
+    "applied-beyond-wals",
+    "commit-beyond-wals",
+    "commit-ahead",
+    "revision-ahead",
+    "forced-member",
+    "quorum-rolled-back",
+    "data-diverged",
+    "restored-alone",
+    "restored-member-joined",
+    "other-timeline-unreadable",
+    "data-before-restore",
+    "db-ahead-of-repair",
+    "db-beyond-wals",
+    "db-other-incarnation",
+    "db-contradicted",
+    "db-altered",
+    "merge-unproven",
+    "snapshot-ahead",
+    "snapshot-other-incarnation",
+    "snapshot-bad-checksum",
+    "snapshot-no-checksum",
+    "not-counted",
+    "ambiguous",
+    "cross-check-disagrees",
+]
+"""Why a loss is unproven, or has no known bound."""
+
+DOUBTS: Final[Mapping[DoubtCode, str]] = {
+    "no-voter-set": "No WAL or db shows which members vote.",
+    "too-few-wals": "Too few voters' WALs were read to their end to prove that they contain every acknowledged write.",
+    "no-wal": "No WAL is left to show what was written after the dbs were saved.",
+    "no-disk": "No disk is left to show what was written after the snapshot.",
+    "committed-on-other-timeline": "Voters that must have held a committed entry are on another timeline now.",
+    "applied-beyond-wals": "A db has applied entries that too few WALs contain.",
+    "commit-beyond-wals": "A WAL records a commit index that no WAL reaches.",
+    "commit-ahead": "A server log or shutdown record shows a committed entry that no disk has.",
+    "revision-ahead": "A revision was served that no disk or snapshot reaches.",
+    "forced-member": "A member was started with `--force-new-cluster` and may have dropped or acknowledged writes alone.",
+    "quorum-rolled-back": "A lagging member has writes that the others lost before they continued.",
+    "data-diverged": "Members applied the same WAL with different results.",
+    "restored-alone": "One member was restored from a snapshot that the others do not contain.",
+    "restored-member-joined": "A member ran with the others on restored or copied data.",
+    "other-timeline-unreadable": "The WAL of another timeline or cluster cannot be read to its end.",
+    "data-before-restore": "A leftover directory from before a restore may contain more than the disks.",
+    "db-ahead-of-repair": "A db contains writes that etcd's own repair cut off its WAL.",
+    "db-beyond-wals": "A db without a WAL has other records and goes further than every WAL.",
+    "db-other-incarnation": "A db is, or may be, from another incarnation of the cluster than the WALs.",
+    "db-contradicted": "The source's db contradicts its WAL, its own records or the other members.",
+    "db-altered": "The source's db has a record that its WAL did not write.",
+    "merge-unproven": "Nothing proves that an entry taken from another member's WAL is the missing one.",
+    "snapshot-ahead": "A snapshot is ahead of every disk.",
+    "snapshot-other-incarnation": "The snapshot is, or may be, from another incarnation of the cluster.",
+    "snapshot-bad-checksum": "The snapshot's checksum is wrong.",
+    "snapshot-no-checksum": "The snapshot is a plain copy of a db and may be incomplete.",
+    "not-counted": "The source's disk does not count as one of this cluster's.",
+    "ambiguous": "It is not known which cluster, timeline or data is the right one.",
+    "cross-check-disagrees": "The second loss computation found more than the first.",
+}
+
+Doubt = Reason[DoubtCode]
+
+ExcludedCode = Literal[
+    "",
+    "re-bootstrapped",
+    "rejoined",
+    "restored",
+    "db-not-from-wal",
+    "copied-disk",
+    "unsafe-no-fsync",
+    "copy-ahead",
+    "leftover-ahead",
+    "contradicts-quorum",
+]
+"""Why a WAL does not count toward the proof."""
+
+EXCLUSIONS: Final[Mapping[ExcludedCode, str]] = {
+    "re-bootstrapped": "The WAL contains only its bootstrap entries while others contain more.",
+    "rejoined": "An initial member's WAL begins in a later term: its disk was emptied and it rejoined.",
+    "restored": "The disk was restored from a snapshot while the others were not.",
+    "db-not-from-wal": "The db next to the WAL was not produced by it.",
+    "copied-disk": "Another disk represents the same member.",
+    "unsafe-no-fsync": "The member runs with `unsafe-no-fsync`.",
+    "copy-ahead": "A copy of this member's disk on another member goes further.",
+    "leftover-ahead": "A leftover directory contains more of this WAL.",
+    "contradicts-quorum": "The WAL lacks entries that a quorum must have held, or rules out a vote that a quorum gave.",
+}
+
+LeftBehindCode = Literal[
+    "",
+    "read-only",
+    "wal-unreadable",
+    "db-unreadable",
+    "db-damaged",
+    "db-revision-gaps",
+    "wal-damaged",
+    "db-ahead-of-wal",
+    "wal-refused",
+    "index-mismatch",
+    "index-drift",
+    "copied-disk",
+    "member-removed",
+    "db-contradicted",
+    "data-diverged",
+    "not-counted",
+]
+"""Why a member is not started on its own files."""
+
+LEFT_BEHIND: Final[Mapping[LeftBehindCode, str]] = {
+    "read-only": "The file system is read-only.",
+    "wal-unreadable": "The WAL is missing or cannot be read.",
+    "db-unreadable": "The db is missing or cannot be read.",
+    "db-damaged": "The db has damaged pages.",
+    "db-revision-gaps": "The db lacks revisions.",
+    "wal-damaged": "The WAL has a damaged record.",
+    "db-ahead-of-wal": "The db is ahead of its WAL, so etcd would skip new entries as already applied.",
+    "wal-refused": "etcd would not start from this WAL for another reason.",
+    "index-mismatch": "The db's consistent index is not where its data ends.",
+    "index-drift": "The db lacks writes that it counts as applied (etcd#13766).",
+    "copied-disk": "The disk has another member's ID.",
+    "member-removed": "The member was removed from the cluster.",
+    "db-contradicted": "The db contradicts its WAL, its own records or the other members.",
+    "data-diverged": "The member's data differs from the majority's.",
+    "not-counted": "The disk does not count as one of this cluster's.",
+}
+
+NoStartCode = Literal[
+    "",
+    "no-member-fit",
+    "no-voter-set",
+    "no-quorum",
+    "peer-urls-changed",
+    "newest-wal-unfit",
+    "damaged-beyond-end",
+    "no-electable-voter",
+    "learner-ahead",
+    "commit-beyond-wals",
+    "unproven",
+    "writes-elsewhere",
+    "snapshot-ahead",
+    "revision-ahead",
+]
+"""Why the cluster is not started on its own disks."""
+
+NO_START: Final[Mapping[NoStartCode, str]] = {
+    "no-member-fit": "No member can start.",
+    "no-voter-set": "No WAL shows which members vote.",
+    "no-quorum": "Too few voters can start.",
+    "peer-urls-changed": "The members would look for each other at old addresses.",
+    "newest-wal-unfit": "The member with the most up-to-date WAL cannot start.",
+    "damaged-beyond-end": "A WAL has damaged entries after the point where the others end.",
+    "no-electable-voter": "No member that can start knows that it is a voter.",
+    "learner-ahead": "Only a member that cannot be elected has the newest entries.",
+    "commit-beyond-wals": "An entry was committed that no startable WAL contains.",
+    "unproven": "It is not proven that the disks contain every acknowledged write.",
+    "writes-elsewhere": "Another timeline or a leftover directory contains writes that would be lost.",
+    "snapshot-ahead": "A snapshot is ahead of every disk.",
+    "revision-ahead": "A revision was served that no disk or snapshot reaches.",
+}
+
+RuleCode = Literal[
+    "",
+    "clusters-equal",
+    "minority-cluster-ahead",
+    "lone-member",
+    "only-uncounted-disks",
+    "other-cluster-running",
+    "running-on-shared-disk",
+    "disk-ahead-of-live",
+    "disk-may-be-ahead-of-live",
+    "live-cluster-forced",
+    "snapshot-ahead-of-live",
+    "seen-revision-ahead-of-live",
+    "live-db-contradicts-wal",
+    "live-data-differs",
+    "two-clusters-running",
+    "healthy",
+    "quorum-running",
+    "leader-without-quorum",
+    "data-tie",
+    "given-snapshot-unverified",
+    "restored-on-one-member",
+    "lagging-disk-diverged",
+    "db-other-incarnation",
+    "altered-db-ahead",
+    "data-moved",
+    "newest-timeline-has-no-db",
+    "timelines-diverge",
+    "start-as-is",
+    "rebuild",
+    "nothing-usable",
+    "disks-not-read",
+    "data-set-aside",
+    "leftovers-not-read",
+    "start-cross-check-failed",
+    "rebuild-cross-check-failed",
+]
+"""A row of the rule table, which also holds its meaning (:data:`requorum.verdict.rules.RULES`)."""

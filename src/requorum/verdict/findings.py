@@ -16,7 +16,7 @@ from requorum.survey.evidence import (
 from requorum.verdict import around, hazards, poweroff, versions
 from requorum.verdict.codes import FindingCode
 from requorum.verdict.membership import Electorate
-from requorum.verdict.startasis import why_not
+from requorum.verdict.startasis import unfit
 from requorum.verdict.values import Finding, Level
 
 EXPIRES_SOON_DAYS = 14
@@ -34,7 +34,7 @@ def not_seen(survey: Survey, member: MemberEvidence) -> bool:
     """Whether a member's host could not be reached, or its files or settings could not be read: that is no disk without data, and
     no member that is stopped."""
     hosts = {host.name for host in survey.hosts if host.unreachable}
-    denied = isinstance(member.db, Unknown) and "ermission denied" in member.db.unknown
+    denied = isinstance(member.db, Unknown) and member.db.code == "denied"
     lost = isinstance(member.config, Unknown) and not member.data_dir and not isinstance(member.deployment, Unknown)
     return not member.reachable or member.host in hosts or denied or lost
 
@@ -165,9 +165,9 @@ def member_findings(survey: Survey, cluster: Electorate) -> list[Finding]:
         if member.reachable or not any(host.unreachable for host in survey.hosts if host.name == member.host):
             out += _faults(member, unseen=not_seen(survey, member))
         if member in cluster.counted and not isinstance(member.log, Unknown) and not isinstance(member.db, Unknown):
-            reason = why_not(member)
-            swallow = "swallow" in reason
-            if reason and not (member.log.faults and "is damaged at byte" in reason):
+            reason = unfit(member)
+            if reason and not (member.log.faults and reason.code == "wal-damaged"):
+                swallow = reason.code == "db-ahead-of-wal"
                 text = f"must not start as it is: {reason}"
                 out.append(
                     Finding(

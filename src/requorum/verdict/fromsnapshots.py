@@ -5,6 +5,7 @@ from dataclasses import replace
 from requorum.survey.evidence import NOTHING, Checked, Comparison, DbEvidence, MemberConfig, SnapshotEvidence, Survey
 from requorum.verdict.asides import Aside
 from requorum.verdict.bump import BLIND_BUMP, bump_for
+from requorum.verdict.codes import Reason
 from requorum.verdict.membership import Electorate
 from requorum.verdict.newest import Newest, Point, behind, loss_of
 from requorum.verdict.values import Finding, Loss, Source
@@ -25,7 +26,7 @@ def from_snapshots(
         if db is None:
             continue
         if not db.sound:
-            unknown = Loss(at_most=-1, exact=False, why=(BROKEN_SEAL,), unproven=BROKEN_SEAL)
+            unknown = Loss.unknown(Reason("snapshot-bad-checksum", BROKEN_SEAL))
             source = _of_snapshot(snapshot, db, unknown, BLIND_BUMP)
             out.append(replace(source, saved_snapshot=False, last_resort=True))
             continue
@@ -35,7 +36,7 @@ def from_snapshots(
             findings.append(
                 Finding(code="snapshot-other-incarnation", level="danger", subject=snapshot.path, text=other)
             )
-            unknown = Loss(at_most=-1, exact=False, why=(other,), unproven=other)
+            unknown = Loss.unknown(Reason("snapshot-other-incarnation", other))
             out.append(replace(_of_snapshot(snapshot, db, unknown, BLIND_BUMP), last_resort=True))
             continue
         if beyond > 0:
@@ -47,16 +48,16 @@ def from_snapshots(
         if newest.point.revision or newest.last:
             loss = _snapshot_loss(db, newest, _alike(snapshot, survey, cluster, newest))
             if beyond > 0:
-                loss = replace(loss, unproven=loss.unproven or "the snapshot is ahead of every disk")
+                loss = loss.doubted(Reason("snapshot-ahead", "the snapshot is ahead of every disk"))
                 if loss.known:
                     held = sum(min(aside.writes, beyond) for aside in newest.beside if _goes_up_to(aside, snapshot, db))
                     loss = replace(loss, at_most=loss.at_most - held)
         else:
             why = f"no disk is left to tell what was written after the snapshot's revision {db.revision}"
-            loss = Loss(at_most=-1, exact=False, why=(why,), unproven=why)
+            loss = Loss.unknown(Reason("no-disk", why))
         if _may_be_torn(snapshot, db, survey, cluster):
             findings.append(Finding(code="snapshot-no-checksum", level="warning", subject=snapshot.path, text=TORN))
-            loss = replace(loss, why=(*loss.why, TORN), unproven=loss.unproven or TORN)
+            loss = replace(loss, why=(*loss.why, TORN)).doubted(Reason("snapshot-no-checksum", TORN))
         # How far the cluster went on from a snapshot that is ahead of the disks, no log tells.
         out.append(_of_snapshot(snapshot, db, loss, BLIND_BUMP if beyond > 0 else bump_for(loss, 0, newest, cluster)))
     return ahead, out
@@ -179,7 +180,7 @@ def _snapshot_loss(db: DbEvidence, newest: Newest, alike: int) -> Loss:
         return loss_of(Point(index=0, revision=db.revision, doubts=()), min(0, newest.point.index - 1), newest)
     why = ("no db is left to compare its revision with: every entry of the logs is counted",)
     lost, reasons = behind(newest, 0)
-    return Loss(at_most=lost, exact=False, why=(*why, *reasons), unproven=newest.doubted)
+    return Loss(at_most=lost, exact=False, why=(*why, *reasons), unproven="").doubted(newest.doubted)
 
 
 def known_peers(survey: Survey, cluster: Electorate) -> set[str]:

@@ -20,10 +20,11 @@ from requorum.survey.evidence import (
 )
 from requorum.survey.lineage import agrees, heads
 from requorum.verdict.claims import Claims, check
+from requorum.verdict.codes import Doubt, Reason
 from requorum.verdict.identity import Identities, identities, member_id, recorded
 from requorum.verdict.values import Finding
 from requorum.verdict.votersets import not_over, voter_sets
-from requorum.verdict.whichcluster import chosen_cluster, cluster_of
+from requorum.verdict.whichcluster import Ambiguity, chosen_cluster, cluster_of
 from requorum.verdict.witnesses import Witnesses, read_to_end, witnesses
 
 
@@ -38,6 +39,7 @@ class Electorate:
     ``diverged`` members differs from what a majority holds: their logs count, their dbs do not. ``apart`` says which of those
     that differ made something else of the same log, if any: they may have acknowledged what the others do not hold.
     ``alone`` hold what the others do not, although no log tells that.
+    ``ambiguous`` says why it is not known which cluster is meant.
     ``gone`` tell this history, and are no members any more.
     """
 
@@ -47,9 +49,9 @@ class Electorate:
     standing: tuple[VoterSet, ...]
     unsurveyed: tuple[str, ...]
     findings: tuple[Finding, ...]
-    ambiguous: str
+    ambiguous: Ambiguity | None
     diverged: tuple[str, ...] = ()
-    apart: str = ""
+    apart: Doubt | None = None
     alone: tuple[str, ...] = ()
     differences: tuple[Comparison, ...] = ()
     tie: str = ""
@@ -110,18 +112,18 @@ def _along(
     head: MemberEvidence | None,
     who: Identities,
     cluster_id: int,
-    ambiguous: str,
+    ambiguous: Ambiguity | None,
     before: Sequence[Finding],
 ) -> Electorate:
     """Sort the members into those that count along one history and those that do not."""
     findings = list(before)
     counted = [member for member in own if head is None or agrees(member, head, survey.forks)]
     rivals = [member for member in own if member not in counted]
-    seen = witnesses(counted, head, (), who, survey.forks, {})
+    seen = witnesses(counted, head, (), who, {})
     agreeing = counted
     counted, sets = voter_sets(counted, head, seen, findings)
     over = _gone_over(survey, own, sets[-1].voters if sets else ())
-    seen = witnesses(counted, head, sets, who, survey.forks, over)
+    seen = witnesses(counted, head, sets, who, over)
     gone = tuple(member for member in agreeing if member not in counted)
     claims = check(counted, survey.compared, [member.name for member in _of_their_logs(gone)])
     findings += [*seen.findings, *claims.findings()]
@@ -137,8 +139,6 @@ def _along(
         Finding(code="data-diverged", level="danger", subject=name, text=f"diverged, and outvoted: {why}")
         for name, why in out.items()
     ]
-    if tie and not ambiguous:
-        ambiguous = f"the members' data differs, and none has a majority: {tie}"
     alone = tuple(member.name for member in counted if held_alone(member, survey.untied))
     return Electorate(
         cluster_id=cluster_id,
@@ -196,17 +196,18 @@ def _of_their_logs(members: Sequence[MemberEvidence]) -> list[MemberEvidence]:
     ]
 
 
-def _set_back(alone: Sequence[str]) -> str:
+def _set_back(alone: Sequence[str]) -> Doubt | None:
     """That some disks hold what the others do not, although they count as members that lag."""
     if not alone:
-        return ""
-    return (
+        return None
+    return Reason(
+        "quorum-rolled-back",
         f"{' and '.join(alone)} {'holds' if len(alone) == 1 else 'hold'} writes that the others lack, who went on without them: "
-        f"they were set back, or restored, and nobody knows what else was acknowledged before"
+        f"they were set back, or restored, and nobody knows what else was acknowledged before",
     )
 
 
-def _apart(compared: Sequence[Comparison], out: Sequence[str], counted: Sequence[MemberEvidence]) -> str:
+def _apart(compared: Sequence[Comparison], out: Sequence[str], counted: Sequence[MemberEvidence]) -> Doubt | None:
     """The members whose dbs are of their logs, and came to something else all the same (etcd#13766, etcd#17780): a db that was
     damaged is not."""
     own = {member.name for member in counted if isinstance(member.db, DbEvidence) and member.db.of_its_log}
@@ -217,11 +218,12 @@ def _apart(compared: Sequence[Comparison], out: Sequence[str], counted: Sequence
         names = [name for name in values if name in out] or [*values]
         names = [name for name in names if name in own or not comparison.of_records]
         if names:
-            return (
+            return Reason(
+                "data-diverged",
                 f"{' and '.join(names)} made something else of the same log (what differs: {comparison.what}), and may have "
-                f"acknowledged what the others do not hold"
+                f"acknowledged what the others do not hold",
             )
-    return ""
+    return None
 
 
 def _unsurveyed(survey: Survey, counted: Sequence[MemberEvidence], sets: tuple[VoterSet, ...]) -> tuple[str, ...]:

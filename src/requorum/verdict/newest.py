@@ -29,6 +29,7 @@ from requorum.survey.lineage import known_commit
 from requorum.survey.runs import Runs, count, minus, union, within
 from requorum.verdict import alone, asides, unproven
 from requorum.verdict.asides import Aside
+from requorum.verdict.codes import Doubt, Reason
 from requorum.verdict.membership import Electorate
 from requorum.verdict.values import Loss
 
@@ -61,16 +62,16 @@ class Newest:
     point: Point
     extra: Runs
     others: tuple[LogEvidence, ...]
-    unproven: str
+    unproven: Doubt | None
     aside: tuple[Aside, ...] = ()
     beside: tuple[Aside, ...] = ()
     strangers: tuple[Aside, ...] = ()
-    apart: str = ""
-    cut: tuple[int, str] = (0, "")
+    apart: Doubt | None = None
+    cut: tuple[int, Doubt | None] = (0, None)
 
     @property
-    def doubted(self) -> str:
-        """Why a loss is not proven; empty where it is."""
+    def doubted(self) -> Doubt | None:
+        """Why a loss is not proven; None where it is."""
         return self.unproven or self.apart
 
     @property
@@ -91,7 +92,7 @@ def newest_of(
     logs = tuple(member.log for member in cluster.counted if isinstance(member.log, LogEvidence))
     highest = cluster.head.log if cluster.head is not None and isinstance(cluster.head.log, LogEvidence) else None
     why = unproven.unproven(cluster, forks) or alone.unproven(cluster, members)
-    blank = Newest(log=highest, last=0, point=Point(index=0, revision=0, doubts=()), extra=(), others=(), unproven="")
+    blank = Newest(log=highest, last=0, point=Point(index=0, revision=0, doubts=()), extra=(), others=(), unproven=None)
     states = [(blank.point, False)]  # with whether some record of the db was altered
     for member in cluster.counted:
         if not isinstance(member.db, DbEvidence) or not member.db.sound or member.name in cluster.diverged:
@@ -116,11 +117,12 @@ def newest_of(
         last = max([last, *(run.last for run in highest.unreadable)])
     beyond = [run for log in logs for run in within(log.unreadable, log.last_index + 1, 1 << 62)]
     committed, who = unproven.own_words(cluster, "index")
-    back = ""
+    back: Doubt | None = None
     if highest and committed > last:
-        why = back = (
+        why = back = Reason(
+            "commit-ahead",
             f"{who} says that entry {committed} was committed, and the disks end at {last}: since then they went back in time, "
-            f"or lost their tails"
+            f"or lost their tails",
         )
     back = back or unproven.before_its_commit(cluster, best.index)
     cut = unproven.behind_a_cut(cluster, told)
@@ -211,7 +213,11 @@ def loss_of(source: Point, shared: int, newest: Newest) -> Loss:
     """What a source loses that stands at ``source``, and shares the newest history up to the entry ``shared``."""
     if newest.log is None:
         why_not = "no log is left to tell what was written after a db was last saved"
-        return Loss(at_most=-1, exact=False, why=(why_not,), unproven=newest.doubted or why_not)
+        return (
+            Loss(at_most=0, exact=False, why=(), unproven="")
+            .doubted(newest.doubted)
+            .unbounded(Reason("no-wal", why_not))
+        )
     why: tuple[str, ...] = source.doubts
     lost = 0
     reached = shared
@@ -231,4 +237,4 @@ def loss_of(source: Point, shared: int, newest: Newest) -> Loss:
             lost += aside.writes
             reasons += (aside.text,)
     why = tuple(dict.fromkeys((*why, *reasons)))
-    return Loss(at_most=lost, exact=not why and not beyond, why=why, unproven=newest.doubted)
+    return Loss(at_most=lost, exact=not why and not beyond, why=why, unproven="").doubted(newest.doubted)

@@ -1,6 +1,7 @@
 """The decision as a table: one row for each case, and exactly one row for any combination of facts.
 
-The decision that can lose data is readable here, and nowhere else. A row's letter is what report, documents and tests quote.
+The decision that can lose data is readable here, and nowhere else. A row's code identifies it. Related rows share
+a letter, which reports have printed since the first release.
 ``ANY`` stands for every value of a fact.
 """
 
@@ -8,34 +9,60 @@ from dataclasses import dataclass, fields
 from typing import Literal
 
 from requorum.verdict import values
+from requorum.verdict.codes import RuleCode
 
 ANY = ""
 Alive = Literal["none", "led", "quorum", "all"]
-Conflict = Literal["none", "false quorum", "different data"]
+Clusters = Literal["one", "equal", "minority ahead", "lone member", "uncounted"]
+Conflict = Literal[
+    "none",
+    "other cluster",
+    "shared disk",
+    "disk ahead",
+    "disk may be ahead",
+    "forced",
+    "snapshot ahead",
+    "revision ahead",
+    "db contradicts wal",
+    "different data",
+    "two clusters",
+]
+Histories = Literal[
+    "one",
+    "decided",
+    "snapshot",
+    "restored alone",
+    "lagging diverged",
+    "other incarnation",
+    "altered db",
+    "moved",
+    "no db",
+    "open",
+]
+Read = Literal["all", "not disks", "not set aside", "not leftovers"]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Facts:
     """What the decision depends on.
 
-    ``clusters``: whether the disks are of one cluster, or nothing tells of which. ``alive``: whether members answer with a
-    leader: none, too few for a quorum (led), a quorum, all of them. ``conflict``: whether what serves contradicts a stopped
-    disk (false quorum) or itself (different data). ``data``: whether members that went through one log hold the same, a
-    majority outvotes the rest, or nobody can tell (tie). ``histories``: whether the logs tell one history, several of which
-    one can be chosen (decided), or several that each hold what the others lack (open). ``start``: whether the cluster can
-    start on the disks it has. ``sources``: whether there is anything to rebuild from. ``audit``: whether the second
-    computation of the loss agrees with the first. ``read``: whether everything could be read.
+    ``clusters``: the disks are of one cluster, or why it is not known which is meant. ``alive``: how many members answer with a
+    leader: none, too few for a quorum (led), a quorum, or all. ``conflict``: what contradicts the running members. ``data``:
+    members that applied one log agree or a majority settles it (same), or nobody can tell (tie). ``histories``: there is one
+    timeline, one of several can be chosen (decided), or why the operator must choose. ``start``: whether the cluster can start
+    on its disks. ``sources``: whether there is anything to rebuild from. ``audit``: whether the second loss computation agrees
+    with the first. ``read``: everything was read, or what was not.
     """
 
-    clusters: Literal["one", "several"]
+    clusters: Clusters
     alive: Alive
     conflict: Conflict
     data: Literal["same", "tie"]
-    histories: Literal["one", "decided", "open"]
+    histories: Histories
     start: Literal["can", "cannot"]
     sources: Literal["some", "none"]
     audit: Literal["agrees", "disagrees"]
-    read: Literal["all", "not all"]
+    read: Read
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -43,6 +70,7 @@ class Rule:
     """A row: the facts that it is for (several values of one fact are separated by ``|``), the outcome, and why."""
 
     letter: str
+    code: RuleCode
     outcome: values.Outcome
     why: str
     clusters: str = ANY
@@ -68,21 +96,110 @@ _LIVES = "led|quorum|all"
 RULES = (
     Rule(
         letter="A",
+        code="clusters-equal",
         outcome=values.UNDECIDED,
-        why="the disks belong to several clusters, or to one that nobody expects: only the operator knows which is meant",
-        clusters="several",
+        why="the disks belong to several clusters, and none has more disks than the others",
+        clusters="equal",
+    ),
+    Rule(
+        letter="A",
+        code="minority-cluster-ahead",
+        outcome=values.UNDECIDED,
+        why="most disks belong to one cluster, but a disk of another cluster of these members may have a higher "
+        "revision",
+        clusters="minority ahead",
+    ),
+    Rule(
+        letter="A",
+        code="lone-member",
+        outcome=values.UNDECIDED,
+        why="the only WAL left belongs to a one-member cluster, but more members are expected",
+        clusters="lone member",
+    ),
+    Rule(
+        letter="A",
+        code="only-uncounted-disks",
+        outcome=values.UNDECIDED,
+        why="the only disks with usable data do not count as this cluster's",
+        clusters="uncounted",
     ),
     Rule(
         letter="B",
+        code="other-cluster-running",
         outcome=values.UNDECIDED,
-        why="what serves has forgotten, or may have thrown away, what a stopped disk holds: whoever replaces that disk "
-        "destroys what is left",
+        why="the running members belong to another cluster than most disks",
         clusters="one",
         alive=_LIVES,
-        conflict="false quorum",
+        conflict="other cluster",
+    ),
+    Rule(
+        letter="B",
+        code="running-on-shared-disk",
+        outcome=values.UNDECIDED,
+        why="a member runs on another member's disk",
+        clusters="one",
+        alive=_LIVES,
+        conflict="shared disk",
+    ),
+    Rule(
+        letter="B",
+        code="disk-ahead-of-live",
+        outcome=values.UNDECIDED,
+        why="a stopped disk has committed writes that the running cluster lacks: replacing that member would lose them",
+        clusters="one",
+        alive=_LIVES,
+        conflict="disk ahead",
+    ),
+    Rule(
+        letter="B",
+        code="disk-may-be-ahead-of-live",
+        outcome=values.UNDECIDED,
+        why="a stopped disk records a higher index or revision than the running cluster, and nothing confirms or "
+        "rules out that it is ahead",
+        clusters="one",
+        alive=_LIVES,
+        conflict="disk may be ahead",
+    ),
+    Rule(
+        letter="B",
+        code="live-cluster-forced",
+        outcome=values.UNDECIDED,
+        why="the running cluster may have been forced out of a larger one, whose other disks may have writes that it "
+        "lacks",
+        clusters="one",
+        alive=_LIVES,
+        conflict="forced",
+    ),
+    Rule(
+        letter="B",
+        code="snapshot-ahead-of-live",
+        outcome=values.UNDECIDED,
+        why="a snapshot is ahead of the running cluster",
+        clusters="one",
+        alive=_LIVES,
+        conflict="snapshot ahead",
+    ),
+    Rule(
+        letter="B",
+        code="seen-revision-ahead-of-live",
+        outcome=values.UNDECIDED,
+        why="a revision was served that the running cluster has not reached",
+        clusters="one",
+        alive=_LIVES,
+        conflict="revision ahead",
     ),
     Rule(
         letter="C",
+        code="live-db-contradicts-wal",
+        outcome=values.UNDECIDED,
+        why="a running member's db contradicts its own WAL",
+        clusters="one",
+        alive=_LIVES,
+        conflict="db contradicts wal",
+    ),
+    Rule(
+        letter="C",
+        code="live-data-differs",
         outcome=values.UNDECIDED,
         why="members serve with different data: whatever is done next makes one of them right",
         clusters="one",
@@ -90,7 +207,17 @@ RULES = (
         conflict="different data",
     ),
     Rule(
+        letter="C",
+        code="two-clusters-running",
+        outcome=values.UNDECIDED,
+        why="members run as two clusters, and clients may write to either",
+        clusters="one",
+        alive=_LIVES,
+        conflict="two clusters",
+    ),
+    Rule(
         letter="D",
+        code="healthy",
         outcome=values.HEALTHY,
         why="every member answers with a leader, and nothing contradicts them",
         clusters="one",
@@ -99,6 +226,7 @@ RULES = (
     ),
     Rule(
         letter="E",
+        code="quorum-running",
         outcome=values.REPLACE_MEMBERS,
         why="a quorum serves, and no stopped disk proves more than it has: a restore would throw away what it holds",
         clusters="one",
@@ -107,14 +235,17 @@ RULES = (
     ),
     Rule(
         letter="F",
+        code="leader-without-quorum",
         outcome=values.UNDECIDED,
-        why="a member answers with a leader, although too few are seen for a quorum: what lives is never stopped by a count",
+        why="a member answers with a leader, although too few are seen for a quorum: what lives is never stopped by a"
+        " count",
         clusters="one",
         alive="led",
         conflict="none",
     ),
     Rule(
         letter="G",
+        code="data-tie",
         outcome=values.UNDECIDED,
         why="members that went through one log hold different data, and none has a majority",
         clusters="one",
@@ -123,6 +254,79 @@ RULES = (
     ),
     Rule(
         letter="H",
+        code="given-snapshot-unverified",
+        outcome=values.UNDECIDED,
+        why="a snapshot that you gave is ahead of the disks, but has a wrong checksum or may be from another "
+        "incarnation of the cluster",
+        clusters="one",
+        alive="none",
+        data="same",
+        histories="snapshot",
+    ),
+    Rule(
+        letter="H",
+        code="restored-on-one-member",
+        outcome=values.UNDECIDED,
+        why="one member was restored from a snapshot that the others do not contain",
+        clusters="one",
+        alive="none",
+        data="same",
+        histories="restored alone",
+    ),
+    Rule(
+        letter="H",
+        code="lagging-disk-diverged",
+        outcome=values.UNDECIDED,
+        why="a disk that seems to lag has writes that the others lack",
+        clusters="one",
+        alive="none",
+        data="same",
+        histories="lagging diverged",
+    ),
+    Rule(
+        letter="H",
+        code="db-other-incarnation",
+        outcome=values.UNDECIDED,
+        why="a db is from another incarnation of the cluster than the WALs, and each may have writes that the other "
+        "lacks",
+        clusters="one",
+        alive="none",
+        data="same",
+        histories="other incarnation",
+    ),
+    Rule(
+        letter="H",
+        code="altered-db-ahead",
+        outcome=values.UNDECIDED,
+        why="a db with an altered record goes further than everything that can be rebuilt without it",
+        clusters="one",
+        alive="none",
+        data="same",
+        histories="altered db",
+    ),
+    Rule(
+        letter="H",
+        code="data-moved",
+        outcome=values.UNDECIDED,
+        why="no data dir has data, because it was moved or set aside",
+        clusters="one",
+        alive="none",
+        data="same",
+        histories="moved",
+    ),
+    Rule(
+        letter="H",
+        code="newest-timeline-has-no-db",
+        outcome=values.UNDECIDED,
+        why="the timeline that goes furthest has no db to rebuild from, but another timeline has one",
+        clusters="one",
+        alive="none",
+        data="same",
+        histories="no db",
+    ),
+    Rule(
+        letter="H",
+        code="timelines-diverge",
         outcome=values.UNDECIDED,
         why="the logs tell several histories under one name, and each holds what the others lack",
         clusters="one",
@@ -132,8 +336,10 @@ RULES = (
     ),
     Rule(
         letter="I",
+        code="start-as-is",
         outcome=values.START_AS_IS,
-        why="a majority can start on its own disks, one of them holds the highest log, and it is proven that this is all",
+        why="a majority can start on its own disks, one of them holds the highest log, and it is proven that this is "
+        "all",
         clusters="one",
         alive="none",
         data="same",
@@ -143,6 +349,7 @@ RULES = (
     ),
     Rule(
         letter="J",
+        code="rebuild",
         outcome=values.REBUILD,
         why="the disks cannot be started as they are, and what loses least is known",
         clusters="one",
@@ -155,6 +362,7 @@ RULES = (
     ),
     Rule(
         letter="K",
+        code="nothing-usable",
         outcome=values.NOTHING,
         why="everything was read, and nothing of it can be used",
         clusters="one",
@@ -167,6 +375,7 @@ RULES = (
     ),
     Rule(
         letter="L",
+        code="disks-not-read",
         outcome=values.UNDECIDED,
         why="nothing that was read can be used, but not everything could be read",
         clusters="one",
@@ -175,10 +384,37 @@ RULES = (
         histories="one|decided",
         start="cannot",
         sources="none",
-        read="not all",
+        read="not disks",
+    ),
+    Rule(
+        letter="L",
+        code="data-set-aside",
+        outcome=values.UNDECIDED,
+        why="nothing that was read can be used, but an unfinished run has set data aside",
+        clusters="one",
+        alive="none",
+        data="same",
+        histories="one|decided",
+        start="cannot",
+        sources="none",
+        read="not set aside",
+    ),
+    Rule(
+        letter="L",
+        code="leftovers-not-read",
+        outcome=values.UNDECIDED,
+        why="nothing that was read can be used, but files near a data dir could not be read",
+        clusters="one",
+        alive="none",
+        data="same",
+        histories="one|decided",
+        start="cannot",
+        sources="none",
+        read="not leftovers",
     ),
     Rule(
         letter="M",
+        code="start-cross-check-failed",
         outcome=values.UNDECIDED,
         why="the members could start, but the second computation of the loss finds entries that they lack",
         clusters="one",
@@ -190,6 +426,7 @@ RULES = (
     ),
     Rule(
         letter="N",
+        code="rebuild-cross-check-failed",
         outcome=values.UNDECIDED,
         why="there is something to rebuild from, but the second computation of its loss finds more than the first",
         clusters="one",
@@ -202,9 +439,14 @@ RULES = (
     ),
 )
 
-
 _IN_WORDS = {
-    "clusters": {"one": "the disks are of one cluster", "several": "the disks are not of one known cluster"},
+    "clusters": {
+        "one": "the disks are of one cluster",
+        "equal": "several clusters have equally many disks",
+        "minority ahead": "a disk of another cluster may be ahead",
+        "lone member": "only a one-member cluster is left",
+        "uncounted": "only disks that do not count have data",
+    },
     "alive": {
         "none": "no member answers with a leader",
         "led": "fewer members than a quorum answer with a leader",
@@ -214,32 +456,59 @@ _IN_WORDS = {
     },
     "conflict": {
         "none": "nothing contradicts what is served",
-        "false quorum": "a stopped disk contradicts what is served",
+        "other cluster": "another cluster is running",
+        "shared disk": "a member runs on another member's disk",
+        "disk ahead": "a stopped disk contradicts what is served",
+        "disk may be ahead": "a stopped disk may be ahead of the running cluster",
+        "forced": "the running cluster may have been forced",
+        "snapshot ahead": "a snapshot is ahead of the running cluster",
+        "revision ahead": "a seen revision is ahead of the running cluster",
+        "db contradicts wal": "a running member's db contradicts its WAL",
+        "two clusters": "two clusters are running",
         "different data": "the members that serve contradict each other",
     },
     "data": {"same": "the members' data agrees, or a majority settles it", "tie": "the members' data differs"},
-    "histories": {"one|decided": "there is one history to go on with", "open": "there are several histories"},
+    "histories": {
+        "one|decided": "there is one history to go on with",
+        "snapshot": "a given snapshot is ahead and cannot be verified",
+        "restored alone": "one member alone was restored",
+        "lagging diverged": "a lagging disk has diverged",
+        "other incarnation": "a db is from another incarnation",
+        "altered db": "an altered db goes furthest",
+        "moved": "the data was moved away",
+        "no db": "the newest timeline has no db",
+        "open": "there are several histories",
+    },
     "start": {"can": "the disks can be started as they are", "cannot": "the disks cannot be started as they are"},
     "sources": {"some": "there is something to rebuild from", "none": "nothing was found to rebuild from"},
     "audit": {"agrees": "a second count of the loss agrees", "disagrees": "a second count of the loss disagrees"},
-    "read": {"all": "everything could be read", "not all": "not everything could be read"},
+    "read": {
+        "all": "everything could be read",
+        "not disks": "not everything could be read",
+        "not set aside": "an unfinished run has set data aside",
+        "not leftovers": "files near a data dir could not be read",
+    },
 }
 
 
-def facts_of(letter: str) -> list[tuple[str, list[str]]]:
-    """The way to a row: each of its facts in words, with the letters of the rows that it is the first to rule out."""
-    rule, left, way = next(rule for rule in RULES if rule.letter == letter), list(RULES), []
+def facts_of(code: str) -> list[tuple[str, list[str]]]:
+    """Return each fact of the row ``code`` in words, with the letters whose last row that fact rules out."""
+    rule, left, way = _row(code), list(RULES), []
     for fact, words in _IN_WORDS.items():
         if value := getattr(rule, fact):
-            out = [other for other in left if not {ANY, *value.split("|")} & set(getattr(other, fact).split("|"))]
-            left = [other for other in left if other not in out]
-            way.append((words[value], [other.letter for other in out]))
+            before = {other.letter for other in left}
+            left = [other for other in left if {ANY, *value.split("|")} & set(getattr(other, fact).split("|"))]
+            way.append((words[value], sorted(before - {other.letter for other in left})))
     return way
 
 
-def why_of(letter: str) -> str:
-    """Why there is such a row."""
-    return next((rule.why for rule in RULES if rule.letter == letter), "")
+def why_of(code: str) -> str:
+    """Return the reason for the row ``code``; empty for a verdict saved without one."""
+    return _row(code).why if code else ""
+
+
+def _row(code: str) -> Rule:
+    return next(rule for rule in RULES if rule.code == code)
 
 
 def rule_for(facts: Facts) -> Rule:

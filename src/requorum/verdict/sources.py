@@ -5,6 +5,7 @@ from dataclasses import replace
 
 from requorum.survey.evidence import DbEvidence, LogEvidence, MemberEvidence, MergedLog, Survey, Tail
 from requorum.verdict.bump import BLIND_BUMP, bump_for
+from requorum.verdict.codes import Doubt, Reason, text_of
 from requorum.verdict.fromsnapshots import from_snapshots
 from requorum.verdict.membership import Electorate
 from requorum.verdict.newest import Newest, Point, loss_of, point_on, shared_to
@@ -30,21 +31,23 @@ def ranked(
         sources = [source for member in cluster.removed for source in _of_member(member, newest, cluster)]
     ahead, saved = from_snapshots(survey, newest, cluster, findings)
     if newest.log is not None and own_words(cluster, "index")[0] > newest.last:
-        findings.append(Finding(code="commit-ahead", level="danger", subject="cluster", text=newest.unproven))
+        findings.append(Finding(code="commit-ahead", level="danger", subject="cluster", text=text_of(newest.unproven)))
     wrote, who = own_words(cluster, "revision")
     seen = max(survey.seen_revision, wrote)
     if seen > newest.point.revision + ahead:
         short = seen - newest.point.revision
         by = f" ({who} says so)" if wrote > survey.seen_revision else ""
-        why = f"revision {seen} was served{by}, and the history that is followed ends {short} before it"
+        text = f"revision {seen} was served{by}, and the history that is followed ends {short} before it"
+        why: Doubt = Reason("revision-ahead", text)
         sources = [_less(source, short, why) for source in sources]
         saved = [
             _less(source, min(seen - source.revision, short), why) if source.revision < seen else source
             for source in saved
         ]
-        findings.append(Finding(code="revision-ahead", level="danger", subject="cluster", text=why))
+        findings.append(Finding(code="revision-ahead", level="danger", subject="cluster", text=text))
     elif ahead:
-        why = f"a snapshot is {ahead} revisions ahead of every disk: the disks went back in time"
+        text = f"a snapshot is {ahead} revisions ahead of every disk: the disks went back in time"
+        why = Reason("snapshot-ahead", text)
         beside = max((aside.writes for aside in newest.beside), default=0)  # counted already
         sources = [_less(source, max(ahead - beside, 0), why) for source in sources]
         top = max(source.revision for source in saved if not source.last_resort)
@@ -52,16 +55,19 @@ def ranked(
             _less(source, min(top - source.revision, ahead), why) if source.revision < top else source
             for source in saved
         ]
-    held, why = newest.cut
-    if held:
+    held, cut = newest.cut
+    if cut:
         sources, saved = (
-            [_less(source, max(held - source.revision, 0), why) for source in some] for some in (sources, saved)
+            [_less(source, max(held - source.revision, 0), cut) for source in some] for some in (sources, saved)
         )
-        findings.append(Finding(code="db-ahead-of-repair", level="danger", subject="cluster", text=why))
+        findings.append(Finding(code="db-ahead-of-repair", level="danger", subject="cluster", text=cut.text))
     lives = of_another_life(cluster, newest)
     sources = [_beside_others(source, lives) for source in (*sources, *saved)]
     sources += [
-        last_resort(member, f"its db contradicts what is checked: {cluster.claims.refuted[member.name]}")
+        last_resort(
+            member,
+            Reason("db-contradicted", f"its db contradicts what is checked: {cluster.claims.refuted[member.name]}"),
+        )
         for member in cluster.counted
         if member.name in cluster.claims.refuted and isinstance(member.db, DbEvidence)
     ]
@@ -71,24 +77,22 @@ def ranked(
     return tuple(sources), tuple(findings)
 
 
-def _apart(loss: Loss, why: str) -> Loss:
+def _apart(loss: Loss, why: Doubt) -> Loss:
     """A loss beside a disk that may hold acknowledged writes of its own: nobody knows how many."""
-    return (
-        loss if not loss.known else Loss(at_most=-1, exact=False, why=(why, *loss.why), unproven=loss.unproven or why)
-    )
+    return loss.unbounded(why) if loss.known else loss
 
 
-def _less(source: Source, more: int, why: str) -> Source:
+def _less(source: Source, more: int, why: Doubt) -> Source:
     """A source that loses so many writes more than the disks themselves tell."""
     loss = source.loss
     if loss.known:
-        loss = replace(loss, at_most=loss.at_most + more, exact=False, why=(*loss.why, why))
-    return replace(source, loss=replace(loss, unproven=loss.unproven or why), bump=BLIND_BUMP)
+        loss = replace(loss, at_most=loss.at_most + more, exact=False, why=(*loss.why, why.text))
+    return replace(source, loss=loss.doubted(why), bump=BLIND_BUMP)
 
 
-def last_resort(member: MemberEvidence, why: str) -> Source:
+def last_resort(member: MemberEvidence, why: Doubt) -> Source:
     """A member's db that does not count, for when nothing else is left."""
-    return replace(_bare(member, Loss(at_most=-1, exact=False, why=(why,), unproven=why), BLIND_BUMP), last_resort=True)
+    return replace(_bare(member, Loss.unknown(why), BLIND_BUMP), last_resort=True)
 
 
 def _on_altered(source: Source, cluster: Electorate) -> Source:
@@ -99,7 +103,7 @@ def _on_altered(source: Source, cluster: Electorate) -> Source:
         return source
     return replace(
         source,
-        loss=Loss(at_most=-1, exact=False, why=(f"{source.member}'s db: {why}",), unproven=why),
+        loss=replace(Loss.unknown(Reason("db-altered", why)), why=(f"{source.member}'s db: {why}",)),
         revision_exact=False,
         bump=BLIND_BUMP,
         last_resort=True,
@@ -114,7 +118,7 @@ def _beside_others(source: Source, lives: Mapping[str, str]) -> Source:
     why = next((why for name, why in lives.items() if name != mine), lives.get(mine, ""))
     if not why or not loss.known or not loss.unproven:
         return source
-    unknown = Loss(at_most=-1, exact=False, why=(why, *loss.why), unproven=loss.unproven)
+    unknown = loss.unbounded(Reason("db-other-incarnation", why))
     return replace(source, loss=unknown, bump=BLIND_BUMP)
 
 
@@ -155,8 +159,10 @@ def _of_member(member: MemberEvidence, newest: Newest, cluster: Electorate) -> l
         return []
     stands = Point(index=db.applied_index, revision=db.revision, doubts=())
     loss = loss_of(stands, db.applied_index, newest)
-    if why := another_term(member, newest) or (cluster.claims.apart if member.name in cluster.claims.forced else ""):
-        loss = Loss(at_most=-1, exact=False, why=(why,), unproven=why)
+    if why := another_term(member, newest):
+        loss = Loss.unknown(Reason("db-other-incarnation", why))
+    elif member.name in cluster.claims.forced and cluster.claims.apart:
+        loss = Loss.unknown(cluster.claims.apart)
     bare = _bare(member, loss, bump_for(loss, db.applied_index, newest, cluster))
     tail = member.tail
     if not isinstance(tail, Tail) or tail.to_index <= tail.from_index:
@@ -220,7 +226,7 @@ def _of_merged(merged: MergedLog, newest: Newest, cluster: Electorate) -> Source
             if piece.first != piece.last
             else f"{where} is {piece.member}'s: {piece.why}"
         )
-        loss = replace(loss, exact=False, unproven=loss.unproven or why)
+        loss = replace(loss, exact=False).doubted(Reason("merge-unproven", why))
     return Source(
         id=_name_of(merged),
         kind="merged log",

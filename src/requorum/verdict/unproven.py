@@ -9,15 +9,16 @@ from requorum.survey.around_values import CUT_OFF_LOG, Around
 from requorum.survey.evidence import DbEvidence, Fork, LogEvidence, MemberEvidence, VoterSet
 from requorum.survey.lineage import fork_of
 from requorum.verdict import alone, poweroff
+from requorum.verdict.codes import Doubt, Reason
 from requorum.verdict.identity import member_id
 from requorum.verdict.membership import Electorate
 from requorum.verdict.witnesses import enough, majority, may_have_reached, needed, read_to_end, runs_now
 
 
-def unproven(cluster: Electorate, forks: Sequence[Fork]) -> str:
-    """Why there may be acknowledged writes that no surveyed disk shows; empty when there cannot be."""
+def unproven(cluster: Electorate, forks: Sequence[Fork]) -> Doubt | None:
+    """Why there may be acknowledged writes that no surveyed disk shows; None when there cannot be."""
     if not cluster.voters:
-        return "no log tells who votes"
+        return Reason("no-voter-set", "no log tells who votes")
     before = _before_forks(cluster, forks)
     founders = alone.founders_of((*cluster.counted, *cluster.rivals))
     for voter_set in (*cluster.standing, *before):
@@ -25,19 +26,20 @@ def unproven(cluster: Electorate, forks: Sequence[Fork]) -> str:
         if voter_set in before:  # what other histories hold is counted, wherever it leads
             read |= alone.tell_all(cluster.rivals, voter_set.voters, founders)
         if len(read) < enough(len(voter_set.voters)):
-            return (
+            return Reason(
+                "too-few-wals",
                 f"{len(read)} of {len(voter_set.voters)} voters' logs were read to their end, "
-                f"{needed(enough(len(voter_set.voters)))}: what only the others hold cannot be known"
+                f"{needed(enough(len(voter_set.voters)))}: what only the others hold cannot be known",
             )
     return _committed_elsewhere(cluster, forks) or _applied_elsewhere(cluster)
 
 
-def _applied_elsewhere(cluster: Electorate) -> str:
+def _applied_elsewhere(cluster: Electorate) -> Doubt | None:
     """That a db which is ahead of its own log, or has none, has applied what the history that is followed does not have, or what
     too few of its voters' logs go on to: it was committed, and disks went back in time, or were emptied."""
     head = cluster.head.log if cluster.head is not None and isinstance(cluster.head.log, LogEvidence) else None
     if head is None:
-        return ""
+        return None
     for holder in cluster.counted:
         db, own = holder.db, holder.log
         if not isinstance(db, DbEvidence) or not db.sound:
@@ -48,9 +50,10 @@ def _applied_elsewhere(cluster: Electorate) -> str:
             continue
         later = min((run.first for run in head.runs if run.term > db.term), default=0) if db.term else 0
         if later and later <= db.applied_index:
-            return (
+            return Reason(
+                "committed-on-other-timeline",
                 f"{holder.name}'s db is at entry {db.applied_index} of term {db.term}, and the highest log is of a later term "
-                f"from entry {later} on: both were committed, and what else was lost nobody knows"
+                f"from entry {later} on: both were committed, and what else was lost nobody knows",
             )
         short = {
             member_id(member): member.name
@@ -61,11 +64,12 @@ def _applied_elsewhere(cluster: Electorate) -> str:
             and not may_have_reached(member, db.applied_index)
         }
         if len(cluster.voters) - len(short) < majority(len(cluster.voters)):
-            return (
+            return Reason(
+                "applied-beyond-wals",
                 f"{holder.name}'s db is at entry {db.applied_index}, so a majority held it, but the logs of "
-                f"{' and '.join(sorted(short.values()))} end before it: disks went back in time, or were emptied"
+                f"{' and '.join(sorted(short.values()))} end before it: disks went back in time, or were emptied",
             )
-    return ""
+    return None
 
 
 def _removed_since(cluster: Electorate, voter_set: VoterSet) -> set[int]:
@@ -86,9 +90,9 @@ def _removed_since(cluster: Electorate, voter_set: VoterSet) -> set[int]:
     return out
 
 
-def _committed_elsewhere(cluster: Electorate, forks: Sequence[Fork]) -> str:
+def _committed_elsewhere(cluster: Electorate, forks: Sequence[Fork]) -> Doubt | None:
     """That of two histories one was committed by voters whose logs tell the other now, or that were emptied: then disks went back
-    in time, and what they had held besides nobody knows. Empty where it was committed without them. One that was forced to be
+    in time, and what they had held besides nobody knows. None where it was committed without them. One that was forced to be
     alone shows itself that it threw its end away."""
     every = (*cluster.counted, *cluster.rivals)
     for knows in every:
@@ -106,12 +110,13 @@ def _committed_elsewhere(cluster: Electorate, forks: Sequence[Fork]) -> str:
             if member_id(member) in voters and isinstance(member.log, LogEvidence) and not alone.forced(member.log)[0]
         }
         if voters and len(voters) - len(without) < majority(len(voters)):
-            return (
+            return Reason(
+                "committed-on-other-timeline",
                 f"{knows.name} knows entry {commit} to be committed, so a majority held it, but "
                 f"{' and '.join(sorted(without.values()))} hold another history now: disks went back in time, or were emptied, "
-                f"and what else was on them nobody knows"
+                f"and what else was on them nobody knows",
             )
-    return ""
+    return None
 
 
 def _lacks(member: MemberEvidence, knows: MemberEvidence, forks: Sequence[Fork]) -> bool:
@@ -143,7 +148,7 @@ def supported(cluster: Electorate, forks: Sequence[Fork]) -> bool:
     )
 
 
-def before_its_commit(cluster: Electorate, reached: int) -> str:
+def before_its_commit(cluster: Electorate, reached: int) -> Doubt | None:
     """That a log ends, with nothing broken there, before an entry which its own member knew to be committed, and no disk has:
     what came behind that entry nobody knows. ``reached``: the last entry that is known from elsewhere."""
     with_logs = [member for member in cluster.counted if isinstance(member.log, LogEvidence)]
@@ -151,11 +156,12 @@ def before_its_commit(cluster: Electorate, reached: int) -> str:
     for member in with_logs:
         commit = _log(member).commit
         if commit > max([reached, *ends]) and not any(may_have_reached(other, commit) for other in with_logs):
-            return (
+            return Reason(
+                "commit-beyond-wals",
                 f"{member.name} knew entry {commit} to be committed, and every log ends before it: they were cut, or put back, "
-                f"and nobody knows what came after"
+                f"and nobody knows what came after",
             )
-    return ""
+    return None
 
 
 def _log(member: MemberEvidence) -> LogEvidence:
@@ -163,7 +169,7 @@ def _log(member: MemberEvidence) -> LogEvidence:
     return member.log
 
 
-def behind_a_cut(cluster: Electorate, told: int) -> tuple[int, str]:
+def behind_a_cut(cluster: Electorate, told: int) -> tuple[int, Doubt | None]:
     """What a db holds that nothing else tells (``told``: the revision that all else comes to), because etcd's own repair has cut
     off the end of its log: to what is left of that it looks altered."""
     held = [
@@ -176,14 +182,17 @@ def behind_a_cut(cluster: Electorate, told: int) -> tuple[int, str]:
     ]
     revision, name = max(held, default=(0, ""))
     if revision <= told:
-        return 0, ""
+        return 0, None
     return revision, (
-        f"etcd has cut off the end of {name}'s log, and its db goes on to revision {revision}: what else was in that end, nobody "
-        f"knows"
+        Reason(
+            "db-ahead-of-repair",
+            f"etcd has cut off the end of {name}'s log, and its db goes on to revision {revision}: what else was in that end, "
+            f"nobody knows",
+        )
     )
 
 
-def beyond_the_logs(cluster: Electorate, last: int, reach: int) -> str:
+def beyond_the_logs(cluster: Electorate, last: int, reach: int) -> Doubt | None:
     """That a db without a log goes further than all that is followed, by its index (beyond entry ``last``) and by its revision
     (beyond ``reach``), and holds other records: it was put there, and served since."""
     for member in cluster.counted:
@@ -191,18 +200,19 @@ def beyond_the_logs(cluster: Electorate, last: int, reach: int) -> str:
         if isinstance(member.log, LogEvidence) or not isinstance(db, DbEvidence) or not db.sound:
             continue
         if member.name in cluster.diverged and db.consistent_index > last and db.revision > reach:
-            return (
+            return Reason(
+                "db-beyond-wals",
                 f"{member.name}'s db holds other records, and goes on to entry {db.consistent_index} and revision {db.revision}, "
-                f"where all others end before: what was acknowledged there, no log tells"
+                f"where all others end before: what was acknowledged there, no log tells",
             )
-    return ""
+    return None
 
 
-def before_a_restore(cluster: Electorate, members: Sequence[MemberEvidence], reach: int) -> str:
+def before_a_restore(cluster: Electorate, members: Sequence[MemberEvidence], reach: int) -> Doubt | None:
     """Whether data from before a restore lies beside these disks, and may hold more than they do. A restore makes new ids, so
     its entries cannot be compared with these logs; that it is of the same members their peer URLs tell."""
     if not any(isinstance(member.log, LogEvidence) and member.log.restored_at for member in cluster.counted):
-        return ""
+        return None
     urls = {
         url
         for member in cluster.counted
@@ -219,10 +229,11 @@ def before_a_restore(cluster: Electorate, members: Sequence[MemberEvidence], rea
     ]
     revision, name, path = max(found, default=(0, "", ""))
     if revision <= reach:
-        return ""
-    return (
+        return None
+    return Reason(
+        "data-before-restore",
         f"{name}'s {path} holds data of these members from before they were restored, perhaps up to revision {revision}, and "
-        f"their disks end at {reach}"
+        f"their disks end at {reach}",
     )
 
 

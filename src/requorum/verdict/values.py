@@ -1,10 +1,19 @@
 """What a verdict is made of: frozen, versioned, serialisable."""
 
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Final, Literal
 
 from requorum.survey.evidence import Comparison, Piece, Run
-from requorum.verdict.codes import FindingCode, RefusalCode
+from requorum.verdict.codes import (
+    Doubt,
+    DoubtCode,
+    ExcludedCode,
+    FindingCode,
+    LeftBehindCode,
+    NoStartCode,
+    RefusalCode,
+    RuleCode,
+)
 
 Outcome = Literal["healthy", "start as is", "replace members", "rebuild", "nothing to rebuild from", "undecided"]
 Level = Literal["info", "warning", "danger"]
@@ -40,13 +49,33 @@ class Loss:
 
     ``at_most`` is -1 when not even a bound can be given, and ``why`` says why; it is the exact number when ``exact``.
     ``unproven`` says why there may have been acknowledged writes that no surveyed disk shows; empty when a majority of
-    the voters' logs was read to the end, which proves that there were none.
+    the voters' logs was read to the end, which proves that there were none. ``unproven_code`` is the code of that reason, and
+    ``unknown_code`` the code of the reason why there is no bound.
     """
 
     at_most: int
     exact: bool
     why: tuple[str, ...]
     unproven: str
+    unproven_code: DoubtCode = ""
+    unknown_code: DoubtCode = ""
+
+    @staticmethod
+    def unknown(doubt: Doubt) -> "Loss":
+        """Return a loss that has no bound and no proof, for one reason."""
+        return Loss(at_most=0, exact=False, why=(), unproven="").unbounded(doubt)
+
+    def doubted(self, doubt: Doubt | None) -> "Loss":
+        """Return this loss marked as unproven. An earlier reason is kept."""
+        if doubt is None or self.unproven:
+            return self
+        return replace(self, unproven=doubt.text, unproven_code=doubt.code)
+
+    def unbounded(self, doubt: Doubt) -> "Loss":
+        """Return this loss without its bound, with ``doubt`` as the first reason."""
+        return replace(
+            self.doubted(doubt), at_most=-1, exact=False, why=(doubt.text, *self.why), unknown_code=doubt.code
+        )
 
     @property
     def proven_none(self) -> bool:
@@ -94,7 +123,7 @@ class Source:
 class Witness:
     """One member's log as a witness: read to (term, index), ``to_end`` unless its end is damaged or missing, and which
     entries of it cannot be read. It holds the same as the log that is followed up to entry ``agrees_to`` (0: nothing shows
-    that). ``excluded`` says why it does not count in the proof."""
+    that). ``excluded`` says why it does not count in the proof, and ``excluded_code`` is the code of that reason."""
 
     member: str
     votes: bool
@@ -104,6 +133,7 @@ class Witness:
     unreadable: tuple[Run, ...]
     agrees_to: int
     excluded: str = ""
+    excluded_code: ExcludedCode = ""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -115,7 +145,8 @@ class Basis:
     be committed; at most ``may_surface`` writes behind it were perhaps never acknowledged, and come back all the same.
     ``suspects`` are members whose disks refute the assumption. ``apart``: why some disk may hold acknowledged writes that no
     choice keeps, so that nobody knows what is lost; empty where none does. ``elsewhere``: what other histories hold, and
-    what members took as another cluster's, at most ``lost_elsewhere`` writes: no choice keeps both.
+    what members took as another cluster's, at most ``lost_elsewhere`` writes: no choice keeps both. ``unproven_code`` and
+    ``apart_code`` are the codes of those two reasons.
     """
 
     follows: str
@@ -131,6 +162,8 @@ class Basis:
     apart: str = ""
     elsewhere: tuple[str, ...] = ()
     lost_elsewhere: int = 0
+    unproven_code: DoubtCode = ""
+    apart_code: DoubtCode = ""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -140,6 +173,7 @@ class LeftBehind:
     member: str
     why: str
     damaged: bool = False
+    code: LeftBehindCode = ""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -167,7 +201,9 @@ class Verdict:
     ``unsurveyed`` are voters of which nothing was read.
     ``basis`` is the proof, where there is a log. ``differences`` are points of their history at which members do not
     hold the same; ``tie`` says that none of them has a majority: then only the operator can tell who is right. ``rule``: the
-    row of the table by which it was decided (:mod:`requorum.verdict.rules`).
+    letter of the table row that decided (:mod:`requorum.verdict.rules`). Related rows share a letter; ``rule_code`` identifies
+    the row. ``no_start_code`` says why a rebuild is needed instead of a start as is. ``startable`` are the stopped
+    members with sound disks that can simply be started while a quorum is running.
     """
 
     schema: Literal["requorum/Verdict/v1"] = "requorum/Verdict/v1"
@@ -191,6 +227,9 @@ class Verdict:
     rebuild_hint: str = ""
     refusal_code: RefusalCode = ""
     rebuild_refusal_code: RefusalCode = ""
+    rule_code: RuleCode = ""
+    no_start_code: NoStartCode = ""
+    startable: tuple[str, ...] = ()
 
     @property
     def source(self) -> Source | None:

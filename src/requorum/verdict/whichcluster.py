@@ -16,7 +16,11 @@ from requorum.survey.evidence import (
     Tail,
 )
 from requorum.survey.lineage import highest_revision
+from requorum.verdict.codes import Reason
+from requorum.verdict.rules import Clusters
 from requorum.verdict.values import Finding
+
+Ambiguity = Reason[Clusters]
 
 
 def cluster_of(member: MemberEvidence) -> int:
@@ -25,13 +29,13 @@ def cluster_of(member: MemberEvidence) -> int:
 
 def chosen_cluster(
     survey: Survey, members: Sequence[MemberEvidence], findings: list[Finding]
-) -> tuple[int, str, tuple[int, ...]]:
+) -> tuple[int, Ambiguity | None, tuple[int, ...]]:
     """The id of the cluster that these disks are about; why it cannot be told when it cannot, and then the other ids."""
     logs = {member.name: member.log for member in members if isinstance(member.log, LogEvidence)}
     # Copies of one disk, and restores without flags, share one member id: they are one disk more, however many there are.
     groups = Counter(cluster for cluster, _ in {(log.cluster_id, log.member_id) for log in logs.values()} if cluster)
     if not groups:
-        return 0, "", ()
+        return 0, None, ()
     expected = max(len(survey.members), *(_configured(member) for member in survey.members))
     alone = {
         cluster
@@ -53,14 +57,14 @@ def chosen_cluster(
     if len(leading) > 1:
         ids = " and ".join(f"{cluster_id:x}" for cluster_id in leading)
         why = f"the disks belong to different clusters ({ids}), and none has more of them"
-        return leading[0], why, tuple(leading[1:])
+        return leading[0], Reason("equal", why), tuple(leading[1:])
     if more := _holds_more(survey, members, leading[0]):
         whose = f"of {cluster_of(more):x}" if cluster_of(more) else "which has no log and names other members"
         why = (
             f"the disks belong to different clusters: most are of {leading[0]:x}, and {more.name}'s, {whose}, holds "
             f"revision {highest_revision(more)}, more than any of them: was a backup restored, or a cluster made anew?"
         )
-        return leading[0], why, (cluster_of(more),) if cluster_of(more) else ()
+        return leading[0], Reason("minority ahead", why), (cluster_of(more),) if cluster_of(more) else ()
     if leading[0] in alone and expected > 1:
         text = f"it is a cluster of one, although {expected} members are expected: an impostor that started empty?"
         findings.append(
@@ -72,8 +76,8 @@ def chosen_cluster(
             )
         )
         why = f"the only log left belongs to a cluster of one (id {leading[0]:x}), {expected} are expected"
-        return leading[0], why, ()
-    return leading[0], "", ()
+        return leading[0], Reason("lone member", why), ()
+    return leading[0], None, ()
 
 
 def _never_ran(cluster: int, logs: Iterable[LogEvidence]) -> bool:

@@ -14,7 +14,6 @@ from requorum.survey.around_values import Around
 from requorum.survey.evidence import (
     DbEvidence,
     Footing,
-    Fork,
     LiveEvidence,
     LogEvidence,
     MemberConfig,
@@ -22,10 +21,13 @@ from requorum.survey.evidence import (
     ProcessEvidence,
     VoterSet,
 )
-from requorum.survey.lineage import agrees, known_commit
+from requorum.survey.lineage import known_commit
 from requorum.verdict.claims import restored_beside
+from requorum.verdict.codes import ExcludedCode, Reason
 from requorum.verdict.identity import Identities, member_id
 from requorum.verdict.values import Finding
+
+Exclusion = Reason[ExcludedCode]
 
 MOST_TORN = 4096 // 24
 """So many entries fit on one page of a log (etcd, wal/encoder.go: walPageBytes), each of 24 bytes at least."""
@@ -36,7 +38,7 @@ class Witnesses:
     """``excluded`` are members whose logs are no witnesses, with the reason; ``suspects`` those of them that went back in
     time: the assumption of the proof is refuted by them."""
 
-    excluded: dict[str, str]
+    excluded: dict[str, Exclusion]
     suspects: tuple[str, ...]
     findings: tuple[Finding, ...]
 
@@ -78,13 +80,12 @@ def witnesses(
     head: MemberEvidence | None,
     sets: Sequence[VoterSet],
     who: Identities,
-    forks: Sequence[Fork],
     over: Mapping[int, str],
 ) -> Witnesses:
     """Sort out the logs that do not count in the proof of the history that ``head`` ends. ``over``: members of it, by their ids,
     whose disks hold another cluster's log now."""
     findings: list[Finding] = []
-    excluded: dict[str, str] = {}
+    excluded: dict[str, Exclusion] = {}
     anew: set[str] = set()
     logs = [member for member in counted if isinstance(member.log, LogEvidence)]
     founders = {number for member in logs if isinstance(member.log, LogEvidence) for number in member.log.founders}
@@ -98,22 +99,24 @@ def witnesses(
                 )
             )
         elif member.name in who.spare:
-            why = who.copies.get(member.name, "another disk speaks for its member")
+            why = Reason("copied-disk", who.copies.get(member.name, "another disk speaks for its member"))
             if not isinstance(member.config, MemberConfig):
                 anew.add(member.name)  # nothing tells which of the two is its member's own
-        elif head is not None and not agrees(member, head, forks):
-            why = f"it tells another history than {head.name}"
         elif isinstance(member.config, MemberConfig) and getattr(member.config, "unsafe_no_fsync", False):
-            why = "it runs with unsafe-no-fsync: what it acknowledged need not be on its disk"
+            why = Reason(
+                "unsafe-no-fsync", "it runs with unsafe-no-fsync: what it acknowledged need not be on its disk"
+            )
         elif further := _copy_further(member, logs):
-            why = f"{further}'s disk holds more of this member's own log: its own went back in time"
+            why = Reason(
+                "copy-ahead", f"{further}'s disk holds more of this member's own log: its own went back in time"
+            )
             findings.append(
                 Finding(
                     code="disk-rolled-back", level="danger", subject=member.name, text=f"its log is no witness: {why}"
                 )
             )
         elif further := _folder_further(member):  # which is a finding of its own
-            why = f"{further} holds more of its log than its data dir"
+            why = Reason("leftover-ahead", f"{further} holds more of its log than its data dir")
         if why:
             excluded[member.name] = why
     kept = [member for member in logs if member.name not in excluded]
@@ -122,23 +125,27 @@ def witnesses(
         suspects, text = _without_votes(kept, anew, logs, sets, head)
     findings += [Finding(code="disk-rolled-back", level="danger", subject=name, text=text) for name in suspects]
     for name in suspects:
-        excluded[name] = "it contradicts what a majority must have held"
+        excluded[name] = Reason("contradicts-quorum", "it contradicts what a majority must have held")
     return Witnesses(excluded=excluded, suspects=suspects, findings=tuple(findings))
 
 
-def _not_born_then(member: MemberEvidence, logs: Sequence[MemberEvidence], founders: set[int]) -> str:
-    """Why a log was begun after its member had been a member already; empty when nothing shows that."""
+def _not_born_then(member: MemberEvidence, logs: Sequence[MemberEvidence], founders: set[int]) -> Exclusion | None:
+    """Why a log was begun after its member had been a member already; None when nothing shows that."""
     log = member.log
     assert isinstance(log, LogEvidence)
     others = [other.log for other in logs if other is not member and isinstance(other.log, LogEvidence)]
     if log.blank and any(not other.blank and other.last_index > log.last_index for other in others):
-        return "it holds nothing but its bootstrap, while others hold more: a disk that was wiped and booted again?"
-    if log.born_term > 1 and member_id(member) in founders:
-        return (
-            f"its member founded the cluster, but this log began in term {log.born_term}: a disk that was emptied, and "
-            f"joined again under its old id"
+        return Reason(
+            "re-bootstrapped",
+            "it holds nothing but its bootstrap, while others hold more: a disk that was wiped and booted again?",
         )
-    return ""
+    if log.born_term > 1 and member_id(member) in founders:
+        return Reason(
+            "rejoined",
+            f"its member founded the cluster, but this log began in term {log.born_term}: a disk that was emptied, and "
+            f"joined again under its old id",
+        )
+    return None
 
 
 def _copy_further(member: MemberEvidence, logs: Sequence[MemberEvidence]) -> str:
@@ -163,14 +170,14 @@ def _folder_further(member: MemberEvidence) -> str:
     return ""
 
 
-def _of_another_life(member: MemberEvidence, logs: Sequence[MemberEvidence]) -> str:
+def _of_another_life(member: MemberEvidence, logs: Sequence[MemberEvidence]) -> Exclusion | None:
     """Why a disk, or its db and its log, cannot be of the others' life: it, or one of the two, was put there."""
     if why := restored_beside(member.log, [other.log for other in logs if other is not member]):
-        return why
+        return Reason("restored", why)
     footing = member.db.footing if isinstance(member.db, DbEvidence) and member.db.sound else None
     if isinstance(footing, Footing) and footing.kind == "refuted":
-        return f"the db beside it was not made by it ({footing.why})"
-    return ""
+        return Reason("db-not-from-wal", f"the db beside it was not made by it ({footing.why})")
+    return None
 
 
 def _forgotten(
