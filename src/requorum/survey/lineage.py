@@ -153,18 +153,18 @@ def _terms_differ(runs: Sequence[TermRun], other: Sequence[TermRun]) -> int:
 
 
 def rewritten(member: MemberEvidence, other: MemberEvidence, forks: Sequence[Fork]) -> bool:
-    """Whether two logs differ as no two logs of one raft group may: below an entry of the same index and term, or in it."""
+    """Whether two logs differ as no two logs of one raft group may: both have entries of one term at or after their fork.
+
+    A term has one leader, and two logs with entries of that term both match the leader's log up to those entries. Two leaders
+    can share a term only if a member voted twice, after its disk was wiped or rolled back.
+    """
     fork = fork_of(member, other, forks)
     if not fork:
         return False
     assert isinstance(member.log, LogEvidence)
     assert isinstance(other.log, LogEvidence)
-    for mine in member.log.runs:
-        for theirs in other.log.runs:
-            first, last = max(mine.first, theirs.first, fork), min(mine.last, theirs.last)
-            if first <= last and mine.term == theirs.term:
-                return True
-    return False
+    mine, theirs = ({run.term for run in log.runs if run.last >= fork} for log in (member.log, other.log))
+    return bool(mine & theirs)
 
 
 def superseded(member: MemberEvidence, by: MemberEvidence, forks: Sequence[Fork]) -> bool:
