@@ -7,6 +7,7 @@ budget. Neither depends on how loaded the machine is.
 import json
 import os
 import random
+import re
 import resource
 import subprocess
 import sys
@@ -34,6 +35,8 @@ READ = {
     "unit": "from requorum.deployments.systemd import unitfile, unitwords; "
     "[unitwords.split(one.value, escapes=False) for one in unitfile.assignments(raw().decode(), 'x')]",
     "inventory": "from pathlib import Path; from requorum.inventory import find; find.open_inventory(Path(sys.argv[1]))",
+    "ansible.cfg": "from pathlib import Path; from requorum.inventory.ansible import settings; "
+    "settings.load({'ANSIBLE_CONFIG': sys.argv[1]}, Path.cwd())",
 }
 BEGIN = """
 import sys
@@ -47,7 +50,9 @@ while sys.argv[1:]:
     try:
         {}
     except (RequorumError, EtcdFileError, OSError, ValueError) as err:
-        print("refused:", str(err)[:200])
+        print("refused:", " ".join(str(err).split())[:200])
+    else:
+        print("read")
     del sys.argv[1]
 """
 
@@ -63,6 +68,7 @@ def read(kind: str, *paths: Path) -> str:
     argv = [sys.executable, "-c", BEGIN.format(READ[kind]), *map(str, paths)]
     done = subprocess.run(argv, capture_output=True, text=True, check=False, preexec_fn=limited)
     assert done.returncode == 0, f"status {done.returncode}: {done.stderr[-2000:]}"
+    assert len(done.stdout.splitlines()) == len(paths)
     return done.stdout
 
 
@@ -103,6 +109,7 @@ CRAFTED: dict[str, tuple[str, str]] = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", CRAFTED)
 def test_text(tmp_path: Path, name: str) -> None:
     """What a person could have written, but nobody would."""
@@ -180,6 +187,7 @@ PIECES = {
 SIZES = {"env": 400_000, "unit": 400_000}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", PIECES)
 def test_any_pieces_many_times(tmp_path: Path, kind: str) -> None:
     """A few pieces of the language, some of them over and over: what takes longer than the text is long is found by its size."""
@@ -194,16 +202,35 @@ def test_any_pieces_many_times(tmp_path: Path, kind: str) -> None:
     read(kind, *sorted(tmp_path.iterdir()))
 
 
+def huge(path: Path, begin: bytes = b"x") -> Path:
+    """Write a sparse file of 8 TiB."""
+    with path.open("wb") as file:
+        file.write(begin)
+        file.truncate(8 << 40)
+    return path
+
+
 @pytest.mark.parametrize("kind", READ)
 def test_a_file_that_claims_terabytes(tmp_path: Path, kind: str) -> None:
-    """It takes no room on its disk, and none in memory."""
-    path = tmp_path / f"{0:016x}-{0:016x}.wal"
-    with path.open("wb") as file:
-        file.write(b"x")
-        file.truncate(8 << 40)
-    assert kind in ("wal", "inventory") or "refused" in read(kind, path)
+    """It takes no space on disk, and must take none in memory. A WAL is read as damaged; all other files are refused."""
+    path = huge(tmp_path / f"{0:016x}-{0:016x}.wal")
     if kind == "wal":
-        read(kind, tmp_path)
+        assert read(kind, tmp_path) == "read\n"
+    else:
+        assert read(kind, path).startswith("refused:")
+
+
+@pytest.mark.parametrize("begin", [b"schema: requorum/Inventory/v1\n", b"[etcd]\nm1\n"], ids=["own", "ansible"])
+def test_a_huge_inventory_is_refused_for_its_size(
+    tmp_path: Path, begin: bytes, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A snapshot may be given to -i by mistake. It is not handed to Ansible, which would read all of it."""
+    (tmp_path / "ansible-inventory").write_text('#!/bin/sh\n: > "$0.ran"\nexit 1\n')
+    (tmp_path / "ansible-inventory").chmod(0o755)
+    monkeypatch.setenv("PATH", str(tmp_path), prepend=os.pathsep)
+    path = huge(tmp_path / "hosts", begin)
+    assert re.match(f"refused: {path}: (File too large|larger than)", read("inventory", path))
+    assert not (tmp_path / "ansible-inventory.ran").exists()
 
 
 def framed(length: int, crc: int) -> bytes:
@@ -222,18 +249,19 @@ def overlapping(count: int) -> bytes:
     return b"".join(framed(end - number * width - 8, 0x7FFFFFFF).ljust(width, b"x") for number, end in enumerate(ends))
 
 
-@pytest.mark.parametrize(
-    ("what", "value"),
-    [
-        ("heads", (1 << 19).to_bytes(8, "little") + b"\x08\x02\x10\x01\x1a\x80\x80\x20"),
-        ("overlapping", overlapping(100_000)),
-    ],
-)
+LOOKALIKES = {
+    "heads": lambda: (1 << 19).to_bytes(8, "little") + b"\x08\x02\x10\x01\x1a\x80\x80\x20",
+    "overlapping": lambda: overlapping(100_000),
+}
+
+
+@pytest.mark.parametrize("what", LOOKALIKES)
 @pytest.mark.parametrize("last", [True, False])
-def test_a_value_that_looks_like_a_log(tmp_path: Path, what: str, value: bytes, last: bool) -> None:
+def test_a_value_that_looks_like_a_log(tmp_path: Path, what: str, last: bool) -> None:
     """A client wrote it, and the disk lost the head of the record that carries it."""
+    value = LOOKALIKES[what]()
     value *= max(1_400_000 // len(value), 1)
-    for pad in range(8):
+    for pad in range(64):  # the length of the checksum before the value varies too
         entries = [Entry(0, 2, number, b"x" * 100) for number in range(1, 11)]
         entries.append(Entry(0, 2, 11, b"A" * (1024 + pad) + value))
         folder = tmp_path / str(pad)
@@ -250,6 +278,8 @@ def test_a_value_that_looks_like_a_log(tmp_path: Path, what: str, value: bytes, 
         raw = bytearray(path.read_bytes())
         if raw.find(value[:64]) % 8 == 0:
             break
+    else:
+        pytest.fail("no padding aligns the value")
     carrier = next(record for record in scan.Scan(str(path), None, None).records() if len(record.data) > 1000)
     raw[carrier.offset : carrier.offset + 512] = bytes(512)
     if last:

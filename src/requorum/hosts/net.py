@@ -163,7 +163,7 @@ def ready(url: str) -> str:
         with contextlib.closing(connection):
             connection.request("GET", parts.path)
             answer = connection.getresponse()
-            text = answer.read().decode(errors="replace")
+            text = answer.read(MOST_BYTES).decode(errors="replace")
     except (OSError, ValueError, http.client.HTTPException) as err:
         return str(err)
     if answer.status in (200, 401, 403):

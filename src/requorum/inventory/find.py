@@ -10,6 +10,7 @@ from pathlib import Path
 from requorum.deployments.staticpod.values import NamedPod
 from requorum.deployments.systemd.values import NamedUnit
 from requorum.errors import UsageError
+from requorum.hosts import files
 from requorum.hosts.address import Address
 from requorum.inventory import inventory as own
 from requorum.inventory import owners
@@ -22,6 +23,7 @@ DEFAULTS = ("requorum.yaml", "inventory.yaml")
 _BOTH = ("etcd", "control-plane")
 _EVENTS = "events"
 _TYPED = ("ansible_user", "ansible_private_key_file")
+_SNIFFED_BYTES = 1 << 16
 
 
 def open_inventory(
@@ -142,7 +144,7 @@ def _is_own(path: Path) -> bool:
     if path.is_dir():
         return False
     try:
-        text = path.read_bytes()[:65536] if path.is_file() else b""
+        text = files.read_begin(path, _SNIFFED_BYTES) if path.is_file() else b""
     except OSError:
         return True
     return not path.is_file() or bool(_OWN.search(text))

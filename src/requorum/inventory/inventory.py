@@ -27,7 +27,7 @@ from ruamel.yaml.error import MarkedYAMLError, YAMLError
 from requorum import plain_yaml
 from requorum.deployments.values import NAMED, Named
 from requorum.errors import UsageError
-from requorum.etcdfiles.faults import open_regular
+from requorum.hosts import files
 from requorum.hosts.address import HERE, Address
 from requorum.hosts.location import location
 
@@ -121,8 +121,7 @@ def neighbours(inventory: Inventory) -> dict[str, Inventory]:
 def load(path: Path) -> Inventory:
     """Read an inventory file; raises UsageError that names the line or the key at fault."""
     try:
-        with open(path, "rb", opener=open_regular) as file:
-            data = plain_yaml.load(file.read().decode())
+        data = plain_yaml.load(files.read_file(path).decode())
     except OSError as err:
         raise UsageError(f"{path}: {err.strerror}", hint="name the inventory with -i FILE") from err
     except MarkedYAMLError as err:

@@ -418,7 +418,7 @@ def _state(journal: str) -> tuple[str, bool]:
     state, begun = "", False
     try:
         with open(journal, "rb", opener=open_regular) as file:
-            for line in file:
+            for line in file.read(64 << 20).splitlines():
                 try:
                     record = json.loads(line)
                 except (ValueError, RecursionError):

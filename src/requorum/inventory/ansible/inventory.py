@@ -15,7 +15,7 @@ from requorum.errors import UsageError
 from requorum.hosts import programs
 from requorum.hosts.programs import ProgramError
 from requorum.inventory.ansible import document, settings
-from requorum.inventory.ansible.files import VarsFiles, read_inventory
+from requorum.inventory.ansible.files import MOST_BYTES, VarsFiles, read_inventory
 from requorum.inventory.ansible.groups import ALL, Groups, combine
 from requorum.inventory.ansible.settings import Settings
 from requorum.inventory.ansible.values import AnsibleHost, AnsibleInventory, Malformed, Vaulted
@@ -76,7 +76,7 @@ def load(path: Path, *, use_ansible: bool | None = None) -> AnsibleInventory:
     program = programs.which(PROGRAM, os.environ.get("PATH", "").split(os.pathsep))
     if use_ansible and program is None:
         raise UsageError(f"{PROGRAM} is not on the PATH", hint="install ansible-core, or let the own reader read it")
-    if program is None or use_ansible is False:
+    if program is None or use_ansible is False or _too_large(path):
         return _by_own_reader(path, [])
     try:
         return _by_ansible(path, program)
@@ -84,6 +84,11 @@ def load(path: Path, *, use_ansible: bool | None = None) -> AnsibleInventory:
         if use_ansible:
             raise
         return _by_own_reader(path, [f"{err.message}; it was read without Ansible"])
+
+
+def _too_large(path: Path) -> bool:
+    """Return whether the own reader refuses a file for its size. Ansible would read all of it, unless it is a program."""
+    return path.is_file() and not os.access(path, os.X_OK) and path.stat().st_size > MOST_BYTES
 
 
 def _by_ansible(path: Path, program: Path) -> AnsibleInventory:

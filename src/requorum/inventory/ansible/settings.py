@@ -13,6 +13,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 from requorum.errors import UsageError
+from requorum.hosts import files
 from requorum.inventory import owners
 
 NEVER_READ = r"^\.|^host_vars$|^group_vars$|^vars_plugins$"
@@ -50,7 +51,7 @@ def load(env: Mapping[str, str], cwd: Path) -> Settings:
     path = _file(env, cwd)
     try:
         if path is not None:
-            config.read_string(path.read_bytes().decode())
+            config.read_string(files.read_file(path).decode())
     except (OSError, ValueError, configparser.Error) as err:
         raise UsageError(f"{path}: cannot be read: {' '.join(str(err).split())[:200]}") from err
 
