@@ -85,6 +85,7 @@ class Killed:
 class Ended:
     """How a case ended: ``wrong`` says what must not be; ``lost`` how many acknowledged writes are not there."""
 
+    survey: Survey
     verdict: Verdict
     source: Source | None
     lost: int
@@ -289,7 +290,7 @@ def damaged(members: Sequence[Member], wanted: Mapping[str, Sequence[str]], rng:
             damage.ALL[name](member.data_dir, rng)
 
 
-def judged(members: Sequence[Member], etcd_binaries: Binaries) -> tuple[Survey, Verdict]:
+def judged(members: Sequence[Member], etcd_binaries: Binaries | None) -> tuple[Survey, Verdict]:
     """Survey the disks that are there in full, and decide."""
     dirs = [member.data_dir for member in members if member.data_dir.exists()]
     survey = anyio.run(partial(gather.survey_dirs, in_full=True, binaries=etcd_binaries), dirs)
@@ -325,10 +326,10 @@ def play(killed: Killed, wanted: Mapping[str, Sequence[str]], rng: Random, work:
     ]
     if _unseen(killed, wanted) and lost is not None:
         lost, wrong = (), [name for name in wrong if "is not what was written" not in name]
-    wrong += _judge(killed, wanted, verdict, source, lost)
+    wrong += misjudged(killed, wanted, verdict, source, lost)
     if not wrong:
         cleared(work)
-    return Ended(verdict, source, len(lost or ()), tuple(wrong))
+    return Ended(survey, verdict, source, len(lost or ()), tuple(wrong))
 
 
 def _unseen(killed: Killed, wanted: Mapping[str, Sequence[str]]) -> bool:
@@ -346,7 +347,7 @@ def _named(data_dir: str, members: Sequence[Member]) -> Member:
     return next(member for member in members if str(member.data_dir) == data_dir)
 
 
-def _judge(
+def misjudged(
     killed: Killed,
     wanted: Mapping[str, Sequence[str]],
     verdict: Verdict,

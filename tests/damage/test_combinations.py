@@ -46,7 +46,7 @@ def test_a_value_that_differs_is_outvoted(killed: Callable[[str, str], cases.Kil
     """Two members of three hold the same: the third is named, and nothing is built on its db."""
     ended = cases.play(killed("", "three"), {"m2": ["value flipped"]}, Random(1), tmp_path)
     assert not ended.wrong
-    assert any(finding.subject == "m2" and "outvoted" in finding.text for finding in ended.verdict.findings)
+    assert any((finding.code, finding.subject) == ("data-diverged", "m2") for finding in ended.verdict.findings)
 
 
 def test_a_tie_is_settled_by_the_log(killed: Callable[[str, str], cases.Killed], tmp_path: Path) -> None:

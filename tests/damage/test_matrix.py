@@ -1,4 +1,4 @@
-"""Every row of the damage matrix, on a real member's disk of every version: the verdict, the recovery, the audit."""
+"""Every row of the damage matrix: judged on the stored disks, and recovered and audited with each etcd release."""
 
 from collections.abc import Callable
 from pathlib import Path
@@ -11,14 +11,13 @@ from requorum.etcdfiles.mvcc import dbfile
 from requorum.etcdfiles.raft import snapfile
 from requorum.etcdfiles.wal import waldir
 from requorum.rehearsal import damage
-from tests.damage import cases
+from requorum.survey.evidence import DbEvidence
+from tests.damage import cases, offline
+from tests.fixtures import store
 
 START, REBUILD = "start as is", "rebuild"
 START_OR_AHEAD = "start as is, unless the db is ahead"
 """A rebuild only where the db had applied what was cut off: etcd would pass over as many entries that come after the start."""
-AHEAD = "it would swallow writes"
-DRIFTED = "counts as applied"
-"""etcd 3.5.0 to 3.5.2, killed, leave that behind by themselves now and then (etcd#13766): such a db is not started."""
 LOSES = "loses"
 """The recovery may lose what the damage took: no more than was said."""
 
@@ -72,6 +71,33 @@ def test_every_way_is_in_the_matrix() -> None:
     assert {*ROWS, *LONG, *UNSEEN, "disk gone"} == {*damage.ALL}
 
 
+@pytest.mark.parametrize("minor", store.VERSIONS)
+@pytest.mark.parametrize("row", ROWS)
+def test_verdict_on_one_member(stored, minor: str, row: str, tmp_path: Path) -> None:
+    """One damage on the only member: the expected verdict, and a true statement about the acknowledged writes."""
+    _hold(offline.play(stored(minor, "one"), {"m1": [row]}, Random(store.SEED or 1), tmp_path), minor, *ROWS[row])
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("minor", store.VERSIONS)
+@pytest.mark.parametrize("row", LONG)
+def test_verdict_on_several_wal_files(stored, minor: str, row: str, tmp_path: Path) -> None:
+    """The same with three WAL segments, two of them full."""
+    _hold(offline.play(stored(minor, "long"), {"m1": [row]}, Random(store.SEED or 1), tmp_path), minor, *LONG[row])
+
+
+@pytest.mark.parametrize("minor", store.VERSIONS)
+@pytest.mark.parametrize("row", [*UNSEEN, "disk gone", *(pytest.param(row, marks=pytest.mark.slow) for row in ROWS)])
+def test_verdict_on_one_member_of_three(stored, minor: str, row: str, tmp_path: Path) -> None:
+    """Two whole members hold every acknowledged write, and the verdict says so."""
+    ended = offline.play(stored(minor, "three"), {"m2": [row]}, Random(store.SEED or 1), tmp_path)
+    assert not ended.wrong
+    assert ended.verdict.kind in (START, REBUILD)
+    assert not ended.lost
+    if row in UNSEEN:
+        assert ("data-diverged", "m2") in {(finding.code, finding.subject) for finding in ended.verdict.findings}
+
+
 @pytest.mark.etcd
 @pytest.mark.versions
 @pytest.mark.slow
@@ -110,11 +136,15 @@ def _a_snap_file_names_the_members(data_dir: Path) -> None:
 
 def _hold(ended: cases.Ended, version: str, kind: str, loses: str) -> None:
     assert not ended.wrong
-    proof = " ".join(ended.verdict.proof)
+    (member,) = ended.survey.members
     if kind == START_OR_AHEAD:
-        kind = REBUILD if AHEAD in proof else START
-    if kind == START and version == "3.5.1" and DRIFTED in proof:
-        kind = REBUILD
+        kind = REBUILD if "db-ahead-of-wal" in member.log.refusal_codes else START
+    if (
+        version == "3.5.1"
+        and isinstance(member.db, DbEvidence)
+        and member.db.applied_index != member.db.consistent_index
+    ):
+        kind = REBUILD  # a killed 3.5.0 to 3.5.2 sometimes leaves an index ahead of the data (etcd#13766)
     assert ended.verdict.kind == kind, (ended.verdict.summary, *ended.verdict.proof)
     if not loses:
         assert not ended.lost
