@@ -1,0 +1,49 @@
+"""Surveys with values that a host or an edited file can supply, although no sound cluster does."""
+
+from dataclasses import replace
+
+import pytest
+
+from requorum.etcd import versions
+from requorum.procedures.make import make_plan
+from requorum.survey.evidence import MergedLog, Piece
+from requorum.verdict import values
+from requorum.verdict.decide import decide
+
+from .evidence import TOOLS, db, log, member, sound, survey
+
+UNREADABLE_VERSIONS = ["unknown", "3.x.1", "3..5"]
+
+
+def damaged(number):
+    return member(number, db(90), log(number, 100, hole=50))
+
+
+def read_only(disk):
+    return replace(disk, place=replace(disk.place, read_only=True, obstacle=""))
+
+
+def test_merged_log_that_names_an_unknown_member_does_not_change_the_verdict():
+    intact = survey(sound(1), sound(2), sound(3))
+    piece = Piece(member="m9", first=91, last=100, why="same term")
+    merged = MergedLog(follows="m1", base="m1", pieces=(piece,), tail=sound(1).tail)
+    verdict = decide(replace(intact, merged=(merged,)))
+    assert verdict.kind == values.START_AS_IS
+    assert verdict.start == decide(intact).start
+
+
+@pytest.mark.parametrize("version", UNREADABLE_VERSIONS)
+def test_unreadable_version_promises_no_revision_bump(version):
+    assert not versions.can_bump(version)
+
+
+@pytest.mark.parametrize("version", UNREADABLE_VERSIONS)
+def test_rebuild_is_planned_despite_an_unreadable_version(version):
+    surveyed = survey(*(replace(damaged(n), tools=replace(TOOLS, version=version)) for n in (1, 2, 3)))
+    assert make_plan(surveyed, decide(surveyed), run="r1", tools="/opt").kind == "rebuild"
+
+
+def test_read_only_member_without_a_stated_obstacle_is_not_started():
+    verdict = decide(survey(sound(1), sound(2), read_only(sound(3))))
+    assert verdict.start.members == ("m1", "m2")
+    assert [left.member for left in verdict.start.left_behind] == ["m3"]

@@ -1,0 +1,53 @@
+"""When a run waits for kubelet, and when it does not ask for kubelet at all."""
+
+import os
+import shlex
+import time
+
+import pytest
+
+from requorum.deployments.staticpod import acts
+from requorum.deployments.staticpod.values import StaticPodDeployment
+from requorum.hosts import programs
+from requorum.hosts.connection import Here
+from requorum.procedures.values import PlanHost
+from requorum.run.steps import start_services
+
+from .stand_in_host import StandInHost
+
+RUNTIME_DOWN = "failed to run Kubelet: validate service connection: validate CRI v1 runtime API for endpoint"
+SWAP_ON = "failed to run Kubelet: running with swap on is not supported"
+
+
+@pytest.fixture
+def host(tmp_path, monkeypatch):
+    made = StandInHost(tmp_path / "host")
+    monkeypatch.setattr(programs, "PATH", str(made.bin))
+    return made
+
+
+def cause_of_death(host, state, journal):
+    """Return why a pod that was just started will not run, given that kubelet has exited with this journal line."""
+    host.report_unit(ActiveState=state, MainPID=0, InvocationID="0123abcd")
+    host.install("journalctl", f"echo {shlex.quote(journal)}")
+    manifest = host.root / "etcd.yaml"
+    manifest.touch()
+    later = time.time() + 3600  # the manifest's age stays 0, however slowly the test runs
+    os.utime(manifest, (later, later))
+    pod = StaticPodDeployment(manifests=(str(manifest),), pod="etcd-cp1", namespace="kube-system", container="etcd")
+    return acts.dead(Here(), pod, [host.root / "data"])
+
+
+def test_kubelet_that_restarts_until_its_runtime_answers_is_waited_for(host):
+    assert cause_of_death(host, "activating", RUNTIME_DOWN) == ""
+
+
+@pytest.mark.parametrize(
+    ("state", "journal"), [("failed", RUNTIME_DOWN), ("activating", SWAP_ON)], ids=["no restart", "other error"]
+)
+def test_other_kubelet_failures_are_reported_with_the_journal_line(host, state, journal):
+    assert journal in cause_of_death(host, state, journal)
+
+
+def test_host_without_an_api_server_needs_no_systemd(host):
+    assert start_services.why_not_ready(Here(), PlanHost(name="m1")) == ()

@@ -1,0 +1,25 @@
+"""Lifting the fence of a systemd unit, and the settings that apply to its next start only."""
+
+import pytest
+
+from requorum.hosts import units
+
+from .stand_in_host import StandInHost
+
+NO_CHECK = "ETCD_EXPERIMENTAL_INITIAL_CORRUPT_CHECK=false\n"
+
+
+@pytest.mark.parametrize(
+    ("settings", "expected"), [("", []), ("ETCD_NAME=m1\n", ["ETCD_NAME=m1\n"])], ids=["none", "own"]
+)
+def test_release_discards_the_settings_of_an_abandoned_run(tmp_path, settings, expected):
+    host = StandInHost(tmp_path / "host")
+    host.report_unit(ActiveState="inactive")
+
+    def in_force():
+        return [path.read_text() for path in (host.root / "run").glob("*.env")]
+
+    host.shell.call(units.release, ["etcd.service"], NO_CHECK)
+    assert in_force() == [NO_CHECK]
+    host.shell.call(units.release, ["etcd.service"], settings)
+    assert in_force() == expected
