@@ -8,7 +8,7 @@ from requorum.deployments import kinds
 from requorum.procedures import ahead, gates
 from requorum.proof import advice
 from requorum.survey.evidence import Survey, Unknown
-from requorum.verdict import living, poweroff, values
+from requorum.verdict import poweroff, values
 from requorum.verdict.values import Verdict
 
 
@@ -45,7 +45,7 @@ def starts(survey: Survey, verdict: Verdict) -> list[str]:
     return [
         f"{kinds.by_hand(member.deployment).start(member.deployment)[-1]}   # on {member.host}"
         for member in survey.members
-        if living.to_start(member.name) in verdict.summary
+        if member.name in verdict.startable
         and not isinstance(member.deployment, Unknown)
         and not (member.deployment.fenced_by or ahead.why(survey, member))
     ]

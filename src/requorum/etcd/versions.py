@@ -27,10 +27,11 @@ class Fault:
     versions: tuple[tuple[Version, Version], ...]
 
 
+_EARLY_INDEX = ((3, 5, 0), (3, 5, 2))
 FAULTS: tuple[Fault, ...] = (
     Fault(
         "after a crash its members may hold different data (etcd#13766)",
-        (((3, 5, 0), (3, 5, 2)),),
+        (_EARLY_INDEX,),
     ),
     Fault(
         "a cluster of one may acknowledge what it has not written (etcd#14370)",
@@ -73,6 +74,11 @@ def can_bump(version: str) -> bool:
     """Whether a version's restore knows --bump-revision (3.4.27, 3.5.10, 3.6.0)."""
     known = numbers(version)
     return known >= _BUMP_SINCE.get(known[:2], max(_BUMP_SINCE.values()))
+
+
+def may_save_index_early(version: str) -> bool:
+    """Return whether a crash may leave a db whose consistent index is ahead of its data (etcd#13766)."""
+    return _EARLY_INDEX[0] <= numbers(version) <= _EARLY_INDEX[1]
 
 
 def known_faults(version: str) -> tuple[str, ...]:

@@ -12,6 +12,7 @@ from pathlib import Path
 from random import Random
 from typing import Any
 
+from requorum.etcd import binaries, versions
 from requorum.rehearsal import cluster, damage, wreck
 from requorum.rehearsal.audit import Audit, audit
 from requorum.rehearsal.drive import Driver, WrongEnd
@@ -249,9 +250,9 @@ def _as_expected(stage: Stage, scenario: Scenario, answer: dict[str, Any], audit
             f"{len(audited.lost)} acknowledged writes are lost, the first: {first.kind} {first.key} at {first.revision}"
         )
     if answer["verdict"] != scenario.verdict:
-        text = (stage.root / "requorum.log").read_text()
-        why = next(iter(_NOT_STARTED.findall(text)), "")
-        # etcd 3.5.0-3.5.2 may leave a db whose index is ahead of its data (etcd#13766): then a start as is may not do.
-        if "etcd#13766" not in text:
+        version = binaries.version_of([stage.etcd_dir / "etcd", "--version"])
+        # Such a db must not be started, so a rebuild is right even after a plain power cut.
+        if not (answer["verdict"] == "rebuild" and versions.may_save_index_early(version)):
+            why = next(iter(_NOT_STARTED.findall((stage.root / "requorum.log").read_text())), "")
             problems.append(f"the verdict was {answer['verdict']!r}, expected {scenario.verdict!r} ({why})")
     return problems

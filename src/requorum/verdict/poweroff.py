@@ -49,7 +49,7 @@ def _is_about(certificate: PowerOff, member: MemberEvidence) -> bool:
 
 def ignored(survey: Survey) -> Survey:
     """The survey as if there were no certificate."""
-    none = Unknown(unknown="")
+    none = Unknown(code="absent", unknown="")
     return replace(survey, members=tuple(replace(one, power_off=none, power_off_here=none) for one in survey.members))
 
 
@@ -187,7 +187,7 @@ def odd_copies(survey: Survey) -> Iterator[str]:
     for member in survey.members:
         own = member.power_off
         if isinstance(own, Unknown):
-            if own.unknown or (last and member.reachable and last.disk(member.name)):
+            if own.code != "absent" or (last and member.reachable and last.disk(member.name)):
                 yield f"{member.host}: {own.unknown or 'its copy of the power-off certificate is gone'}"
         elif not _is_about(own, member):
             yield f"{member.host} has a power-off certificate of another cluster ({own.cluster}): it does not count"
