@@ -1,0 +1,129 @@
+"""Surveys, plans and journals that 0.1.0 and 0.2.0 saved without codes (tests/data/saved/README.md)."""
+
+import json
+import shutil
+from dataclasses import replace
+from pathlib import Path
+
+import msgspec
+import pytest
+
+from requorum.errors import RequorumError
+from requorum.operations import plan as plans
+from requorum.operations import survey as surveys
+from requorum.procedures import gates, inforce
+from requorum.procedures.make import make_plan
+from requorum.procedures.values import Plan
+from requorum.procedures.weaker import weaker
+from requorum.proof.prove import Proof
+from requorum.reasons import Reason, add_warnings
+from requorum.run import journal
+from requorum.survey import codec
+from requorum.survey.evidence import Survey, Unknown
+from requorum.verdict.decide import decide
+
+SAVED = Path(__file__).parents[1] / "data" / "saved"
+each_release = pytest.mark.parametrize("release", ["0.1.0", "0.2.0"])
+PLAN_WARNINGS = {"0.1.0": [("member-off", "m3")], "0.2.0": [("member-dropped", "m3"), ("loss-unproven", "")]}
+
+
+def planned_today(release):
+    """Return the plan that this version makes from the survey of the saved plan's disks."""
+    survey = surveys.load(SAVED / release / "survey.json")
+    return make_plan(survey, decide(survey), run="r1", tools="/opt/etcd", powered_off=["m3"])
+
+
+def edited_plan(**fields):
+    saved = json.loads((SAVED / "0.2.0" / "plan.json").read_text())
+    return codec.decode(json.dumps(saved | fields).encode(), Plan)
+
+
+def no_source_error(survey):
+    with pytest.raises(RequorumError) as caught:
+        gates.choose(survey, decide(survey), "")
+    return caught.value.exit_code, caught.value.code
+
+
+@each_release
+def test_a_survey_gets_codes(release):
+    survey = surveys.load(SAVED / release / "survey-damaged.json")
+    m1, m2, _ = survey.members
+    assert m1.log.refusal_codes == ("wal-damaged", "db-ahead-of-wal")
+    assert (m2.db.code, m2.tail.code, m2.live.code) == ("invalid", "undetermined", "not-running")
+
+
+@each_release
+def test_comparisons_get_their_kind_and_bound(release):
+    compared = surveys.load(SAVED / release / "survey.json").compared
+    assert compared
+    for one in compared:
+        assert one.kind == ("records" if "records" in one.what else "revision")
+        assert one.up_to == int(one.what.split()[-1]) > 0
+
+
+@each_release
+def test_wiped_disks_count_as_read(release):
+    survey = surveys.load(SAVED / release / "survey-wiped.json")
+    assert [member.db.code for member in survey.members] == ["absent", "empty", "absent"]
+    assert no_source_error(survey) == (6, "no-source")
+
+
+@pytest.mark.parametrize("text", ["something that no release wrote", "/srv/there is no/db is empty: Stale file handle"])
+def test_an_unrecognized_unknown_counts_as_not_read(text):
+    saved = json.loads((SAVED / "0.2.0" / "survey-wiped.json").read_text())["survey"]
+    saved["members"][0]["db"] = {"unknown": text}
+    assert no_source_error(codec.decode(json.dumps(saved).encode(), Survey)) == (4, "disks-not-read")
+
+
+def test_a_saved_code_overrides_the_text():
+    def code_of(saved):
+        return codec.decode(json.dumps(saved).encode(), Unknown).code
+
+    assert code_of({"unknown": "/d: No such file or directory", "code": "denied"}) == "denied"
+    assert code_of({"unknown": "/d: No such file or directory", "code": "of-a-later-version"}) == "unspecified"
+
+
+@each_release
+def test_a_plan_gets_codes_once(release):
+    plan = plans.load(SAVED / release / "plan.json")
+    assert [reason.key for reason in plan.warning_reasons] == PLAN_WARNINGS[release]
+    assert codec.decode(msgspec.json.encode(plan), Plan) == plan
+
+
+@each_release
+def test_what_was_agreed_to_is_not_asked_again(release):
+    agreed, now = plans.load(SAVED / release / "plan.json"), planned_today(release)
+    assert set(PLAN_WARNINGS[release]) == {reason.key for reason in now.warning_reasons}
+    assert weaker(agreed, now) == ()
+
+
+@each_release
+def test_a_new_warning_is_asked_about(release):
+    agreed, now = plans.load(SAVED / release / "plan.json"), planned_today(release)
+    new = Reason(code=now.warning_reasons[0].code, subject="m4", text="new")
+    assert weaker(agreed, add_warnings(now, new)) == ("new",)
+
+
+def test_a_new_danger_is_asked_about():
+    agreed, now = plans.load(SAVED / "0.2.0" / "plan.json"), planned_today("0.2.0")
+    (danger,) = now.danger_findings
+    assert (danger.code, danger.name) == ("hazardous-setting", "unsafe-no-fsync")
+    assert len(weaker(agreed, replace(now, danger_findings=(danger, replace(danger, subject="m2"))))) == 1
+
+
+def test_unrecognized_text_is_not_agreed_to_and_not_forgotten():
+    agreed, now = edited_plan(warnings=["m3 is elsewhere"], dangers=["m1: something"]), planned_today("0.2.0")
+    assert len(weaker(agreed, now)) == 2
+    assert "m3 is elsewhere" in inforce.decision(agreed, now).warnings
+
+
+@pytest.mark.parametrize(("release", "of_proof"), [("0.1.0", ["member-not-serving"]), ("0.2.0", [])])
+def test_a_journal_gets_codes(release, of_proof, tmp_path, monkeypatch):
+    monkeypatch.setenv("REQUORUM_STATE_DIR", str(tmp_path))
+    run = plans.load(SAVED / release / "plan.json").run
+    shutil.copytree(SAVED / release, tmp_path / "runs" / run)
+    loaded = journal.load(run)
+    assert loaded.state == journal.FINISHED
+    assert [reason.key for reason in loaded.plan.warning_reasons] == PLAN_WARNINGS[release]
+    assert weaker(loaded.agreed, loaded.plan) == ()
+    assert [reason.code for reason in loaded.result("prove", "", Proof).warning_reasons] == of_proof
