@@ -1,0 +1,1 @@
+"""Run requorum with every message rewritten, and record what it decides."""

@@ -1,0 +1,127 @@
+"""Record what requorum decides, without any sentence, on scripted, simulated and stored clusters."""
+
+import dataclasses
+import itertools
+import json
+import os
+import re
+from pathlib import Path
+
+import msgspec
+
+from requorum import errors
+from requorum.cli import following
+from requorum.errors import RequorumError
+from requorum.procedures import inforce, replace, shutdown
+from requorum.procedures.make import make_plan
+from requorum.procedures.weaker import weaker
+from requorum.proof import check
+from requorum.survey.evidence import Comparison, LogEvidence, Unknown
+from requorum.verdict.decide import decide
+from tests.cli import in_process
+from tests.property.lives.past import drawn
+from tests.property.lives.reported import survey_of
+from tests.unit import scripts
+
+SEEDS = 150
+DECISIONS = Path(__file__).parents[3] / "docs" / "decisions.md"
+ONE_STOPPED = """
+m1 db 90 log 1-100 alive 100@100
+m2 db 90 log 1-100 alive 100@100
+m3 db 90 log 1-100
+=> any verdict
+"""
+IDENTIFIERS = re.compile(
+    r"(\w+_)?codes?|kind|id|rule|role|level|state|name|member|subject|first|unsurveyed|startable|source_on"
+)
+"""The JSON fields whose strings are compared. Of any other string, only whether it is empty."""
+VOLATILE = ("clock", "clock_ahead", "free", "wal_free")
+
+
+def without_prose(value, field=""):
+    """Return a JSON value with each sentence replaced by whether there is one."""
+    if isinstance(value, dict):
+        return {name: without_prose(item, name) for name, item in value.items() if name not in VOLATILE}
+    if IDENTIFIERS.fullmatch(field) and not (value and isinstance(value, list | tuple) and isinstance(value[0], dict)):
+        return value
+    if isinstance(value, list | tuple):
+        return bool(value) if all(isinstance(item, str) for item in value) else [without_prose(item) for item in value]
+    return bool(value) if isinstance(value, str) else value
+
+
+def _decided(value):
+    return without_prose(msgspec.to_builtins(value))
+
+
+def _reworded(value):
+    """Replace the sentences that the tests' own builders put into a survey."""
+    if isinstance(value, Unknown):
+        return dataclasses.replace(value, unknown="w" if value.unknown else "")
+    if isinstance(value, Comparison):
+        return dataclasses.replace(value, what="w")
+    if isinstance(value, LogEvidence):
+        return dataclasses.replace(value, refusals=("w",) * len(value.refusals))
+    if isinstance(value, tuple):
+        return tuple(map(_reworded, value))
+    if dataclasses.is_dataclass(value):
+        fields = {field.name: _reworded(getattr(value, field.name)) for field in dataclasses.fields(value)}
+        return dataclasses.replace(value, **fields)
+    return value
+
+
+def _of_survey(survey, plans):
+    """Return every decision about one survey, and append the plans that it allows to ``plans``."""
+    verdict = decide(survey)
+
+    def planned(make, *args, **options):
+        try:
+            plans.append(make(survey, verdict, *args, run="r1", tools="/opt/etcd", **options))
+        except RequorumError as err:
+            return {"exit": err.exit_code, "code": err.code}
+        return _decided(plans[-1])
+
+    return {
+        "verdict": _decided(verdict),
+        "plan": planned(make_plan, powered_off=verdict.unsurveyed),
+        "plan from the worst source": [
+            planned(make_plan, powered_off=verdict.unsurveyed, source_id=source.id) for source in verdict.sources[-1:]
+        ],
+        "replacement": [planned(replace.replace_plan, member.name) for member in survey.members[-1:]],
+        "check": _decided(check.judge(survey, verdict, None, "")),
+        "against a shutdown": _decided(tuple(shutdown.objections(survey, verdict, ()))),
+        "members to start": len(following.starts(survey, verdict)),
+    }
+
+
+def _of_command(cluster, *words):
+    state = cluster / f"state-{os.getpid()}"
+    state.mkdir(exist_ok=True)
+    env = {"REQUORUM_STATE_DIR": str(state)}
+    code, out, err = in_process.run([*map(str, words), "-o", "json", "--log-json"], env, state)
+    assert code != errors.BUG, err
+    events = [json.loads(line) for line in err.splitlines() if line.startswith("{")]
+    codes = [event["code"] for event in events if event["event"] == "error"]
+    return {"exit": code, "errors": codes, "answer": without_prose(json.loads(out or "{}"))}
+
+
+def everything(clusters, *, reworded):
+    """Return the decisions by case, and one sentence as evidence of the wording in use."""
+    examples = re.findall(r"```evidence\n(.*?)```", DECISIONS.read_text(), re.DOTALL)
+    surveys = {f"script {number}": scripts.parse(text).evidence for number, text in enumerate(examples, 1)}
+    surveys["one member is stopped"] = scripts.parse(ONE_STOPPED).evidence
+    surveys |= {f"seed {seed}": survey_of(drawn(seed)) for seed in range(SEEDS)}
+    plans = []
+    cases = {name: _of_survey(_reworded(survey) if reworded else survey, plans) for name, survey in surveys.items()}
+    for number, (agreed, now) in enumerate(itertools.pairwise(plans)):
+        cases[f"plans {number}"] = {
+            "weaker": len(weaker(agreed, now)),
+            "in force": _decided(inforce.decision(agreed, now).warning_reasons),
+        }
+    for cluster in clusters:
+        inventory = ("-i", cluster / "inventory.yaml")
+        commands = [("survey", "--verify"), ("plan",)]
+        if cluster.name == "nothing-left":
+            commands += [("plan", "--snapshot", cluster / "inventory.yaml"), ("check",)]
+        for words in commands:
+            cases[f"{cluster.name}: {' '.join(map(str, words[:2]))}"] = _of_command(cluster, *words, *inventory)
+    return {"sentence": plans[0].summary, "cases": cases}
