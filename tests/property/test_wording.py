@@ -71,6 +71,8 @@ def test_the_cases_reach_every_verdict_and_the_exit_codes_that_text_once_chose(o
     cases = original["cases"].values()
     assert len({case["verdict"]["kind"] for case in cases if "verdict" in case}) == 6
     assert {case["exit"] for case in cases if "exit" in case} == {0, 1, 4, 6}
+    assert original["cases"]["nothing-left: plan"]["errors"] == ["no-source"]
+    assert original["cases"]["nothing-readable: plan"]["errors"] == ["disks-not-read"]
     assert any(case.get("members to start") for case in cases)
     assert {bool(case["weaker"]) for case in cases if "weaker" in case} == {True, False}
 

@@ -4,7 +4,7 @@ from dataclasses import replace
 
 import pytest
 
-from requorum.errors import NoSource, Refused, RequorumError, Unreachable
+from requorum.errors import NoSource, RequorumError, Unreachable
 from requorum.procedures import ahead, gates
 from requorum.procedures.make import make_plan
 from requorum.procedures.replace import replace_plan
@@ -15,6 +15,7 @@ from requorum.verdict.decide import decide
 from requorum.verdict.values import Verdict
 
 from .evidence import GONE, alive, config, db, log, lost, member, peers, sound, survey, url
+from .refusals import refuses
 
 LISTED = peers(1, 2, 3)
 
@@ -33,6 +34,11 @@ def refused(those: Survey, **more: str) -> RequorumError:
     with pytest.raises(RequorumError) as caught:
         make_plan(those, decide(those), run="r1", tools="/opt/etcd", **more)  # type: ignore[arg-type]
     return caught.value
+
+
+def advised(those: Survey) -> list[tuple[str, str]]:
+    """Return the code and the subject of each finding about quorum."""
+    return [(finding.code, finding.subject) for finding in advice.about_quorum(those, decide(those), "")]
 
 
 class TestAhead:
@@ -57,14 +63,14 @@ class TestAhead:
         those = survey(serving(1), serving(2), third)
         assert told in ahead.why(those, third)
         verdict = decide(those)
-        with pytest.raises(Refused, match="m3 is not replaced"):
+        with refuses("stopped-disk-ahead"):
             replace_plan(those, verdict, "m3", run="r1", tools="/opt/etcd")
         why = refused(those)
         assert told in why.message
         assert "requorum fence" in why.hint
-        texts = [finding.text for finding in advice.about_quorum(those, verdict, "")]
-        assert any(told in text for text in texts)
-        assert not any("replace m3" in text for text in texts)
+        assert why.code == "stopped-disk-ahead"
+        assert advised(those) == [("quorum-in-doubt", "cluster"), ("stopped-disk-ahead", "m3")]
+        assert advice.to_replace(those, verdict) == []
 
     def test_a_disk_of_before_a_rebuild(self) -> None:
         """Its indexes are another cluster's: told by its log, or by the ids in its db where a run has set its log aside. What was
@@ -88,9 +94,8 @@ class TestAhead:
         second = member(2, db(80), log(2, 90))
         those = survey(serving(1, members=peers(1)), second)
         assert "--force-new-cluster" in ahead.why(those, second)
-        texts = [finding.text for finding in advice.about_quorum(those, decide(those), "")]
-        assert any("--force-new-cluster" in text for text in texts)
-        assert not any("replace m" in text for text in texts)
+        assert advised(those) == [("quorum-in-doubt", "cluster"), ("stopped-disk-ahead", "m2")]
+        assert advice.to_replace(those, decide(those)) == []
 
     def test_a_member_that_was_removed(self) -> None:
         """The cluster still has the majority that the disk knows: it was removed by the book."""
@@ -110,7 +115,7 @@ class TestAhead:
         gone on."""
         second = member(2, db(80), log(2, 140, cluster=0xABC))
         those = survey(serving(1, members=peers(1)), second)
-        with pytest.raises(Refused, match="holds revision 140; those that serve are at 100 only"):
+        with refuses("stopped-disk-ahead"):
             replace_plan(those, decide(those), "m2", run="r1", tools="/opt/etcd")
         assert ahead.why(survey(serving(1, members=peers(1), at=141), second), second) == ""
 
@@ -120,9 +125,10 @@ def test_those_that_serve_differ() -> None:
     those = survey(serving(1), serving(2), lost(3))
     verdict = decide(those)
     assert verdict.kind == values.REPLACE_MEMBERS
-    texts = [finding.text for finding in advice.about_quorum(those, verdict, "the members differ")]
-    assert not any("replace m" in text for text in texts)
-    assert any("replace m3" in finding.text for finding in advice.about_quorum(those, verdict, ""))
+    (usual,), (differing,) = (advice.about_quorum(those, verdict, fault) for fault in ("", "the members differ"))
+    assert usual.code == differing.code == "member-not-serving"
+    assert usual.text == verdict.summary
+    assert verdict.summary not in differing.text
 
 
 class Named:
@@ -203,7 +209,7 @@ class TestHowItEnds:
     def test_what_could_not_be_read(self, third: MemberEvidence) -> None:
         """It is named, and so is what to do: exit 4."""
         why = refused(survey(lost(1), lost(2), third))
-        assert isinstance(why, Refused)
+        assert (why.exit_code, why.code) == (4, "undecided" if isinstance(third.db, Unknown) else "disks-not-read")
         assert "m3's db" in why.message
         assert "--snapshot" in why.hint
 
@@ -221,30 +227,23 @@ class TestHowItEnds:
             those, verdict, run="r1", tools="/opt/etcd", powered_off=tuple(verdict.unsurveyed), source_id=chosen
         )
         assert (plan.kind, plan.named) == ("rebuild", True)
-        assert any("the disks do not tell" in warning for warning in plan.warnings)
+        assert plan.warning_reasons[0].key == ("source-chosen-undecided", chosen)
 
     def test_whatever_lives(self) -> None:
         """One member of three answers with a leader that no majority explains: it is not stopped."""
         those = survey(serving(1), sound(2), sound(3))
         assert gates.living(those) == ("m1",)
         why = refused(those)
-        assert "stops nothing that lives" in why.message
+        assert why.code == "cluster-live"
         assert "requorum fence" in why.hint
         follower = replace(alive(1), leader=0)
         assert isinstance(follower, LiveEvidence)
         assert gates.living(survey(replace(sound(1), live=follower))) == ()
 
 
-@pytest.mark.parametrize(
-    ("why", "told"),
-    [
-        ("[Errno 13] Permission denied: '/d'", "whether quorum holds cannot be told: "),
-        ("there is no such folder", "quorum is lost: "),
-    ],
-)
-def test_quorum_of_members_that_this_user_may_not_read(why: str, told: str) -> None:
+@pytest.mark.parametrize(("cause", "code"), [("denied", "quorum-unknown"), ("absent", "quorum-lost")])
+def test_quorum_of_members_that_this_user_may_not_read(cause, code) -> None:
     """They may serve all the same."""
-    unknown = Unknown(code="denied" if "denied" in why else "absent", unknown=why)
+    unknown = Unknown(code=cause, unknown="not read")
     those = survey(*(replace(lost(number), db=unknown, log=unknown) for number in (1, 2, 3)))
-    (first, *_) = advice.about_quorum(those, decide(those), "")
-    assert first.text.startswith(told)
+    assert advised(those)[0] == (code, "cluster")

@@ -47,6 +47,6 @@ def test_a_check_tells_of_each_version_once() -> None:
     """Of the one that all have by the verdict, of a member that has another by its name."""
     other = replace(sound(2), live=replace(alive(2), version="3.5.5"))
     seen = replace(survey(replace(sound(1), live=replace(alive(1), version="3.5.1")), other), etcd_version="3.5.1")
-    texts = [f"{finding.subject}: {finding.text}" for finding in check.judge(seen, decide(seen), None, "").findings]
-    assert [text.split(":")[0] for text in texts if "defragmentation may leave" in text] == ["cluster", "m2"]
-    assert any("upgrade to 3.5.23 or newer" in text for text in texts if text.startswith("m2"))
+    told = [one for one in check.judge(seen, decide(seen), None, "").findings if one.code == "known-etcd-bugs"]
+    assert [finding.subject for finding in told] == ["cluster", "m2"]
+    assert "3.5.23" in told[1].text

@@ -27,6 +27,7 @@ def refused(path: Path) -> str:
     """Why it is not taken; it is when it is named."""
     with pytest.raises(Refused) as err:
         open_inventory(None)
+    assert err.value.code == "inventory-not-trusted"
     assert open_inventory(path).cluster == "demo"
     assert f"-i {path.name}" in err.value.hint
     return err.value.message

@@ -21,6 +21,7 @@ from requorum.verdict.decide import decide
 from requorum.verdict.startasis import why_not
 
 from .evidence import TOOLS, alive, db, log, lost, member, peers, snapshot, sound, survey, voters
+from .refusals import refuses
 
 KNOWN_FIRST = (
     "lock",
@@ -156,7 +157,7 @@ class TestWho:
         assert plan.member("m3").role == "leave fenced"
         assert "entry 50" in plan.member("m3").why
         assert on(plan, "join anew") == ["m3"]
-        assert not any("m3 stays fenced" in warning for warning in plan.warnings)
+        assert plan.warning_reasons == ()
         text = commands(plan, "join anew", "m3")
         assert (
             text.index("member remove 3\n") < text.index("mv -n /var/lib/m3/member/snap/db") < text.index("--learner")
@@ -168,7 +169,7 @@ class TestWho:
         foreign = member(3, db(90), log(3, 100, cluster=0xBAD))
         plan = plan_of(survey(sound(1), sound(2), foreign))
         assert on(plan, "join anew") == []
-        assert any("m3 stays fenced" in warning for warning in plan.warnings)
+        assert ("member-stays-fenced", "m3") in [reason.key for reason in plan.warning_reasons]
 
     @pytest.mark.parametrize("plan", [rebuild(), start_as_is()], ids=["rebuild", "start as is"])
     def test_ids(self, plan: Plan) -> None:
@@ -198,7 +199,7 @@ class TestRunbook:
         ids = tuple(step.id for phase in plan.phases for step in phase.steps)
         rest = "\n".join(runbook.rest_as_text(plan, ids[:10]))
         assert "set the old data aside" in rest
-        assert "lock every member" not in rest
+        assert plan.phases[0].title not in rest
         assert runbook.rest_as_text(plan, ids) == []
 
     def test_restore(self) -> None:
@@ -245,7 +246,7 @@ class TestRunbook:
             sick, place=dataclasses.replace(sick.place, obstacle="it is read-only", remedy="mend it", read_only=True)
         )
         evidence = survey(sick, holed(2), holed(3))
-        with pytest.raises(Refused) as refused:
+        with refuses("layout-obstacle") as refused:
             plan_of(evidence)
         assert "it is read-only" in refused.value.message
         assert refused.value.hint.startswith("mend it; or go on")
@@ -253,7 +254,7 @@ class TestRunbook:
         assert [member.name for member in plan.members] == ["m2", "m3"]
         assert [member.name for member in plan.only_read] == ["m1"]
         assert "m1" not in {step.who for phase in plan.phases for step in phase.steps}
-        with pytest.raises(Refused, match="too few"):
+        with refuses("too-few-members"):
             plan_of(evidence, without=["m1", "m2"])
         assert why_not(sick) == "it is read-only"
         assert "read-only" not in why_not(dataclasses.replace(sick, deployment=Unknown(unknown="copied")))
@@ -318,18 +319,18 @@ class TestRefusals:
     def test_alive(self) -> None:
         """A live quorum is never restored over."""
         those = [dataclasses.replace(sound(n), live=alive(n)) for n in (1, 2, 3)]
-        with pytest.raises(Refused, match="nothing to recover"):
+        with refuses("nothing-to-recover"):
             plan_of(survey(*those))
 
     def test_undecided(self) -> None:
         """Disks of different clusters: the operator must say which."""
         foreign = member(2, db(90), log(2, 100, cluster=0xBAD))
-        with pytest.raises(Refused, match="different clusters"):
+        with refuses("undecided"):
             plan_of(survey(sound(1), foreign))
 
     def test_users(self) -> None:
         """A refusal of the verdict is one of the plan."""
-        with pytest.raises(Refused, match="users and roles"):
+        with refuses("auth-enabled"):
             plan_of(survey(*(member(n, db(90, auth=True), log(n, 100)) for n in (1, 2, 3))))
 
     @pytest.mark.parametrize(
@@ -338,7 +339,7 @@ class TestRefusals:
     def test_unsurveyed(self, those: Survey) -> None:
         """A voter that was not surveyed must be named as powered off, by its own name."""
         for named in ((), ("m4",)):
-            with pytest.raises(Refused, match="m3 voted in this cluster and was not surveyed") as caught:
+            with refuses("member-not-surveyed") as caught:
                 plan_of(those, powered_off=named)
             assert "--powered-off" in caught.value.hint
         plan = plan_of(those, powered_off=("m3",))
@@ -352,7 +353,7 @@ class TestRefusals:
 
     def test_snapshot_of_others(self) -> None:
         """A snapshot of other members is refused, not called missing."""
-        with pytest.raises(Refused, match="taken from other members"):
+        with refuses("snapshot-other-cluster"):
             plan_of(survey(lost(1), lost(2), lost(3), snapshots=[snapshot(60, of=peers(7, 8))]))
 
     def test_unknown_source(self) -> None:
@@ -366,7 +367,7 @@ class TestRefusals:
         without = dataclasses.replace(
             holed(2), config=Unknown(code="skipped", unknown="plain data dirs come without one")
         )
-        with pytest.raises(Refused, match="plain data dirs"):
+        with refuses("config-unknown"):
             plan_of(survey(holed(1), without, holed(3)))
 
     def test_a_snapshot_without_a_host(self) -> None:
@@ -387,7 +388,7 @@ def test_old_etcdutl_cannot_bump() -> None:
     """Without the flags the revision stays, and the plan warns of what that means."""
     plan = plan_of(survey(*(holed(n, hole=95) for n in (1, 2, 3)), bump=False))
     assert plan.bump == 0
-    assert any("restart every Kubernetes component" in warning for warning in plan.warnings)
+    assert "revision-not-bumped" in [reason.code for reason in plan.warning_reasons]
 
 
 def test_who_ran_is_remembered() -> None:
@@ -430,11 +431,9 @@ def test_what_could_not_be_stopped_is_said(unreachable: str, fault: str) -> None
     those = survey(*(holed(n) for n in (1, 2, 3)))
     silent = HostEvidence(name="cp1", roles=("control-plane",), unreachable=unreachable, fault=fault)
     worker = dataclasses.replace(silent, name="w1", roles=())
-    warnings = plan_of(dataclasses.replace(those, hosts=(silent, worker))).warnings
-    assert [warning for warning in warnings if "is not stopped" in warning] == [
-        warning for warning in warnings if warning.startswith("cp1: ")
-    ]
-    assert any((unreachable or fault) in warning for warning in warnings)
+    (reason,) = plan_of(dataclasses.replace(those, hosts=(silent, worker))).warning_reasons
+    assert reason.key == ("control-plane-not-stopped", "cp1")
+    assert (unreachable or fault) in reason.text
 
 
 def test_programs_that_hang_everywhere() -> None:
@@ -442,8 +441,9 @@ def test_programs_that_hang_everywhere() -> None:
     hung = Unknown(unknown="/usr/bin/etcd --version did not end within 10 s")
     unit = SystemdDeployment(unit="etcd.service")
     those = [dataclasses.replace(holed(n), deployment=unit, tools=hung) for n in (1, 2, 3)]
-    with pytest.raises(Refused, match=r"m1: /usr/bin/etcd --version did not end") as caught:
+    with refuses("binaries-missing") as caught:
         make_plan(survey(*those), decide(survey(*those)), run="r1", tools="")
+    assert hung.unknown in caught.value.message
     assert "--etcd-dir" in caught.value.hint
     those[0] = dataclasses.replace(those[0], tools=TOOLS)
     assert [
@@ -465,8 +465,9 @@ def test_a_lost_host_among_static_pods_is_only_removed() -> None:
 
     plan = planned(survey(*up), "m3")
     assert kinds(plan)[2:-1] == ["save snapshot", "finish snapshot", "the operator's word", "remove member", "prove"]
-    assert (plan.replaces, "kubeadm join" in plan.warnings[0]) == (3, True)
+    assert (plan.replaces, plan.warning_reasons[0].key) == (3, ("member-removed-only", "m3"))
+    assert "kubeadm join" in plan.warnings[0]
     with pytest.raises(UsageError):
         planned(survey(*up))
-    with pytest.raises(Refused, match="1 of 3 voters"):
+    with refuses("no-quorum"):
         planned(survey(up[0]), "m3")

@@ -16,7 +16,7 @@ from requorum.deployments import kubelet
 from requorum.deployments.staticpod.values import ControlPod, NamedPod, StaticPodDeployment
 from requorum.deployments.systemd.values import NamedUnit
 from requorum.deployments.values import Named
-from requorum.errors import Refused, RequorumError
+from requorum.errors import RequorumError
 from requorum.etcdfiles.protowire import bytes_field
 from requorum.hosts import containers, podlogs
 from requorum.hosts.connection import Here
@@ -32,6 +32,7 @@ from requorum.survey.evidence import HostEvidence, MemberEvidence, Service, Unkn
 from requorum.verdict.decide import decide
 
 from .evidence import db, log, member, survey
+from .refusals import refuses
 
 CONTAINERD, CRIO = "/run/containerd/containerd.sock", "/var/run/crio/crio.sock"
 
@@ -267,7 +268,7 @@ class TestPlan:
     def test_a_runtime_that_lets_nothing_be_taken_out(self) -> None:
         """Said before anything is stopped, unless the programs are brought along."""
         those = [pod(1, CRIO), pod(2, CRIO), pod(3, CRIO)]
-        with pytest.raises(Refused, match="in the image registry"):
+        with refuses("binaries-missing"):
             plan(*those)
         assert plan(*those, tools="/opt/etcd").members[0].bring_tools
 
@@ -280,10 +281,10 @@ class TestPlan:
     def test_what_keeps_it_from_running_is_said(self) -> None:
         """As a finding of its member."""
         one = dataclasses.replace(pod(1), hindrance="a sandbox that is left over has the name it wants")
-        (text,) = (
-            finding.text for finding in decide(survey(one, pod(2), pod(3))).findings if "sandbox" in finding.text
-        )
-        assert text.startswith("does not run: ")
+        findings = decide(survey(one, pod(2), pod(3))).findings
+        (blocked,) = (finding for finding in findings if finding.code == "start-blocked")
+        assert blocked.subject == "m1"
+        assert one.hindrance in blocked.text
 
 
 @pytest.mark.parametrize(

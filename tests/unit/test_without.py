@@ -25,8 +25,9 @@ def test_left_out() -> None:
     assert [member.name for member in plan.started] == ["m1", "m2"]
     assert plan.initial_cluster == REBUILD.initial_cluster
     assert plan.phases == REBUILD.phases
-    (warning,) = set(plan.warnings) - set(REBUILD.warnings)
-    assert "requorum member replace m3" in warning
+    (warning,) = set(plan.warning_reasons) - set(REBUILD.warning_reasons)
+    assert warning.key == ("member-left-out", "m3")
+    assert "requorum member replace m3" in warning.text
     assert without(plan, gone) == plan
     assert without(REBUILD, {}) == REBUILD
 

@@ -66,14 +66,14 @@ def test_disks_that_end_before_what_etcd_wrote() -> None:
         said = Written(member_id=member, index=index, revision=revision, where="the journal of etcd.service")
         wrote = Around(written=said)
         decided = decide(evidence.survey(replace(members[0], around=wrote), *members[1:]))
-        dangers = [finding.text for finding in decided.findings if finding.level == "danger"]
+        dangers = [finding.code for finding in decided.findings if finding.level == "danger"]
         assert bool(dangers) == (decided.kind == "rebuild")
         assert all(bool(source.loss.unproven) == bool(dangers) for source in decided.sources)
         return " ".join([decided.kind, *dangers])
 
     assert verdict(100, 100) == "start as is"
-    assert "the journal of etcd.service) says that entry 101 was committed, and the disks end at 100" in verdict(101, 0)
-    assert "revision 150 was served (m1's etcd (the journal of etcd.service) says so)" in verdict(0, 150)
+    assert verdict(101, 0) == "rebuild commit-ahead"
+    assert verdict(0, 150) == "rebuild revision-ahead"
     assert verdict(101, 150, member=7) == "start as is", "another life of it: a recovery that was rolled back"
 
 
@@ -84,8 +84,6 @@ def test_a_log_that_cannot_be_read_is_named(tmp_path: Path) -> None:
     assert told.unread == f"{tmp_path} cannot be read: not a regular file"
     member = replace(evidence.sound(1), around=Around(written=told))
     (finding,) = [
-        finding
-        for finding in decide(evidence.survey(member)).findings
-        if "is not held against its disk" in finding.text
+        finding for finding in decide(evidence.survey(member)).findings if finding.code == "server-log-not-read"
     ]
     assert (finding.level, finding.subject) == ("info", "m1")
