@@ -278,7 +278,7 @@ def test_a_snapshot_that_is_ahead_goes_before_the_disks(verified: bool) -> None:
     assert verdict.sources[0].id == saved.name
     assert verdict.sources[0].loss.at_most == (3 if verified else 0)
     assert verdict.sources[0].loss.unproven
-    assert verdict.sources[1].loss.at_most == 47
+    assert verdict.sources[1].loss.at_most == (50 if verified else 47), "the 3 writes in the WAL may be other ones"
 
 
 def test_another_snapshot_beside_one_that_is_ahead() -> None:

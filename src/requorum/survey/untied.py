@@ -44,7 +44,7 @@ def with_served(
     if not serving:
         return ()
     asked, out = max(serving)[2], []
-    for member, db in _untied(members, asked, forks):
+    for member, db in _untied(members, asked, forks, or_restored=True):
         if isinstance(member.process, Unknown) or not member.process.running:
             out += _held_against(
                 member, db, connection_of(member), asked, functools.partial(_served, asked, connection_of)
@@ -85,16 +85,26 @@ def _untied(
     members: Sequence[MemberEvidence],
     other: MemberEvidence,
     forks: Sequence[Fork],
+    *,
+    or_restored: bool = False,
 ) -> Iterator[tuple[MemberEvidence, DbEvidence]]:
-    """The members with a sound db whose logs share nothing with another's, whatever these say of where they part."""
+    """The members with a sound db whose logs share nothing with another's, whatever these say of where they part.
+
+    With ``or_restored``, also the members that were restored from a snapshot while ``other`` was not. Under the cluster's own
+    token their first entries are the same, whatever the snapshot contained.
+    """
     for member in members:
         if (
             member is not other
             and isinstance(member.db, DbEvidence)
             and member.db.sound
-            and not of_one_log(member, other, forks)
+            and (not of_one_log(member, other, forks) or (or_restored and _restored(member) and not _restored(other)))
         ):
             yield member, member.db
+
+
+def _restored(member: MemberEvidence) -> bool:
+    return isinstance(member.log, LogEvidence) and bool(member.log.restored_at)
 
 
 def _held_against(

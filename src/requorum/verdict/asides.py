@@ -3,11 +3,11 @@ members that are none any more. Where that history is chosen, it is lost.
 """
 
 from collections.abc import Collection, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from requorum.survey.around_values import Around, FoundFolder
 from requorum.survey.compared import held_alone
-from requorum.survey.evidence import Comparison, DbEvidence, Footing, Fork, LogEvidence, MemberEvidence, Run
+from requorum.survey.evidence import Comparison, DbEvidence, Footing, Fork, LogEvidence, MemberEvidence, Run, Survey
 from requorum.survey.lineage import agrees, fork_of, highest_revision, of_one_log, restored_at
 from requorum.survey.runs import count, union, within
 from requorum.verdict.codes import Doubt, Reason
@@ -34,24 +34,54 @@ class Aside:
         return f"{' and '.join(self.names)} {self.what} from entry {self.fork} on: at most {self.writes} writes"
 
 
-def beside(cluster: Electorate, last: int, members: Sequence[MemberEvidence]) -> tuple[Aside, ...]:
+def beside(cluster: Electorate, last: int, survey: Survey) -> tuple[Aside, ...]:
     """The folders beside data dirs that hold most of this cluster's log beyond all that the disks show, and most of what others
     wrote over: moved there, and forgotten. What the member itself holds now does not matter: it may have been wiped and booted
     since."""
     beyond, overwritten = [], []
-    for member in members:
+    for member in survey.members:
         for folder in member.around.folders if isinstance(member.around, Around) and cluster.cluster_id else ():
             if folder.cluster_id != cluster.cluster_id:
                 continue
-            if folder.last_index > last:
+            if diverged := _diverged_folder(member, folder, cluster, survey):
+                (beyond if folder.last_index > last else overwritten).append(diverged)
+            elif folder.last_index > last:
                 beyond.append(_folder(member, folder, last + 1, "holds more of this history"))
             elif fork := _overwritten_from(member, folder, cluster):
                 overwritten.append(
                     _folder(member, folder, fork, "holds what others wrote over after it was moved there,")
                 )
-    return tuple(
-        max(found, key=lambda aside: (aside.last - aside.fork, aside.names)) for found in (beyond, overwritten) if found
-    )
+    return tuple(max(found, key=lambda aside: (aside.writes, aside.names)) for found in (beyond, overwritten) if found)
+
+
+def _diverged_folder(member: MemberEvidence, folder: FoundFolder, cluster: Electorate, survey: Survey) -> Aside | None:
+    """Return what a leftover directory holds if its db is, or may be, on another timeline than the data dirs.
+
+    A cluster that was re-bootstrapped or rolled back can reuse terms, so the directory's last term and index do not show that.
+    Once the WAL has been purged past the directory's end, the cluster has long continued without it, and it is not counted.
+    """
+    head = cluster.head.log if cluster.head is not None else None
+    found = next((one for one in survey.snapshots if one.path == folder.db and one.host in ("", member.host)), None)
+    db = found.db if found else None
+    if found is None or not isinstance(db, DbEvidence) or not db.sound or not isinstance(head, LogEvidence):
+        return None
+    if not any(run.first <= folder.last_index for run in head.runs):
+        return None
+    trusted = {one.name for one in cluster.counted} - cluster.claims.contradicted - set(cluster.diverged)
+    compared = [
+        (comparison.records_up_to, mine.value == other.value)
+        for comparison in survey.compared
+        for mine in comparison.stands
+        for other in comparison.stands
+        if mine.member == found.name and other.member in trusted
+    ]
+    shared = max((revision for revision, same in compared if same), default=1)  # every store begins empty at revision 1
+    other_term = any(run.first <= db.consistent_index <= run.last and 0 < db.term != run.term for run in head.runs)
+    if shared >= db.revision or not (other_term or (compared and shared == 1)):
+        return None
+    own = db.revision - shared
+    aside = _folder(member, folder, max(db.consistent_index - own, 0) + 1, "may tell another history")
+    return replace(aside, writes=own + max(folder.last_index - db.consistent_index, 0))
 
 
 def _folder(member: MemberEvidence, folder: FoundFolder, fork: int, what: str) -> Aside:

@@ -45,7 +45,7 @@ class Case:
 
 def case_of(survey: Survey, cluster: Electorate) -> Case:
     together = counting(survey, cluster)
-    newest = newest_of(cluster, together, survey.forks, survey.members, survey.compared, survey.untied)
+    newest = newest_of(survey, cluster, together)
     sources, findings = ranked(survey, cluster, together, newest)
     aside = tuple(
         Finding(

@@ -195,7 +195,7 @@ FINDINGS: Final[Mapping[FindingCode, str]] = {
     "revision-ahead": "A revision was served that no disk or snapshot reaches.",
     "db-ahead-of-repair": "A db contains writes that etcd's own repair cut off its WAL.",
     "snapshot-ahead": "A snapshot is ahead of every disk.",
-    "snapshot-other-incarnation": "A snapshot is ahead of the disks and is, or may be, from another incarnation of the cluster.",
+    "snapshot-other-incarnation": "A snapshot is, or may be, from another incarnation of the cluster.",
     "snapshot-other-cluster": "A snapshot was taken from other members and is refused.",
     "snapshot-unreadable": "A snapshot cannot be read.",
     "snapshot-damaged": "A snapshot is too damaged to use.",

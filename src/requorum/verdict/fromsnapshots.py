@@ -8,7 +8,7 @@ from requorum.verdict.bump import BLIND_BUMP, bump_for
 from requorum.verdict.codes import Reason
 from requorum.verdict.membership import Electorate
 from requorum.verdict.newest import Newest, Point, behind, loss_of
-from requorum.verdict.values import Finding, Loss, Source
+from requorum.verdict.values import Finding, Level, Loss, Source
 
 WORKBENCH = "requorum-workbench"
 """The only member that a snapshot names which requorum rebuilt itself."""
@@ -18,9 +18,13 @@ BROKEN_SEAL = "its checksum is wrong, although every record can be read: some va
 
 def from_snapshots(
     survey: Survey, newest: Newest, cluster: Electorate, findings: list[Finding]
-) -> tuple[int, list[Source]]:
-    """The snapshots as sources, and how many revisions the newest of this cluster's history is ahead of every disk."""
-    ahead, out = 0, []
+) -> tuple[int, int, list[Source]]:
+    """Return how many revisions the newest snapshot is ahead of every disk, how many of its writes the disks may lack, and the
+    snapshots as sources.
+
+    The two numbers differ by the writes that only the WALs have: nothing shows that the snapshot has the same ones.
+    """
+    ahead, lacking, out = 0, 0, []
     for snapshot in survey.snapshots:
         db = _usable(snapshot, survey, cluster, findings)
         if db is None:
@@ -32,10 +36,9 @@ def from_snapshots(
             continue
         reach = newest.point.revision + behind(newest, newest.point.index)[0]
         beyond = db.revision - reach if newest.point.revision or newest.last else 0
-        if beyond > 0 and (other := _another_life(snapshot, survey, cluster)):
-            findings.append(
-                Finding(code="snapshot-other-incarnation", level="danger", subject=snapshot.path, text=other)
-            )
+        if other := _another_life(snapshot, survey, cluster, ahead=beyond > 0):
+            level: Level = "danger" if beyond > 0 else "warning"
+            findings.append(Finding(code="snapshot-other-incarnation", level=level, subject=snapshot.path, text=other))
             unknown = Loss.unknown(Reason("snapshot-other-incarnation", other))
             out.append(replace(_of_snapshot(snapshot, db, unknown, BLIND_BUMP), last_resort=True))
             continue
@@ -45,6 +48,7 @@ def from_snapshots(
             )
             findings.append(Finding(code="snapshot-ahead", level="danger", subject=snapshot.path, text=text))
             ahead = max(ahead, beyond)
+            lacking = max(lacking, beyond, db.revision - (_alike(snapshot, survey, cluster, newest) or reach))
         if newest.point.revision or newest.last:
             loss = _snapshot_loss(db, newest, _alike(snapshot, survey, cluster, newest))
             if beyond > 0:
@@ -60,7 +64,7 @@ def from_snapshots(
             loss = replace(loss, why=(*loss.why, TORN)).doubted(Reason("snapshot-no-checksum", TORN))
         # How far the cluster went on from a snapshot that is ahead of the disks, no log tells.
         out.append(_of_snapshot(snapshot, db, loss, BLIND_BUMP if beyond > 0 else bump_for(loss, 0, newest, cluster)))
-    return ahead, out
+    return ahead, lacking, out
 
 
 def _may_be_torn(snapshot: SnapshotEvidence, db: DbEvidence, survey: Survey, cluster: Electorate) -> bool:
@@ -77,12 +81,18 @@ def _goes_up_to(aside: Aside, snapshot: SnapshotEvidence, db: DbEvidence) -> boo
     return aside.db == snapshot.path or (0 < db.term == aside.term and db.consistent_index <= aside.last)
 
 
-def _another_life(snapshot: SnapshotEvidence, survey: Survey, cluster: Electorate) -> str:
+def _another_life(snapshot: SnapshotEvidence, survey: Survey, cluster: Electorate, *, ahead: bool) -> str:
     """Why a snapshot is not of the history that the disks tell, although it is of these members, or may not be; empty where it
-    is: a cluster that was made anew begins at revision 1 again. One member that holds the same is enough."""
+    is: a cluster that was made anew begins at revision 1 again. One member that holds the same is enough.
+
+    A snapshot that is not ``ahead`` of the disks is not judged by a db that is itself contradicted: it may be the good copy.
+    """
     comparisons = _held_against(snapshot, survey, cluster)
     if any(comparison.agreed for comparison in comparisons):
         return ""
+    if not ahead:
+        doubtful = cluster.claims.contradicted
+        comparisons = [one for one in comparisons if not any(stand.member in doubtful for stand in one.stands)]
     if not comparisons:
         return ""
     if any(stand.value == NOTHING for stand in comparisons[0].stands):

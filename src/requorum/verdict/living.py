@@ -10,6 +10,7 @@ from dataclasses import dataclass, replace
 
 from requorum.survey.evidence import DbEvidence, Footing, LiveEvidence, LogEvidence, MemberEvidence, Survey
 from requorum.verdict.alone import serves_alone
+from requorum.verdict.claims import restored_beside
 from requorum.verdict.codes import FindingCode, Reason
 from requorum.verdict.findings import not_seen
 from requorum.verdict.membership import Electorate
@@ -160,7 +161,10 @@ def _different(led: Sequence[MemberEvidence]) -> Reason[Conflict] | None:
     for before, after in itertools.pairwise(asked):
         first, second = _live(before), _live(after)
         entries, revisions = second.applied_index - first.applied_index, second.revision - first.revision
-        if first.applied_index and not -IN_FLIGHT <= revisions <= entries + IN_FLIGHT:
+        # A member restored next to the others is expected to differ, so no difference is put down to writes in flight.
+        restored = restored_beside(before.log, [after.log]) or restored_beside(after.log, [before.log])
+        slack = 0 if restored and not entries else IN_FLIGHT
+        if first.applied_index and not -slack <= revisions <= entries + slack:
             return Reason(
                 "different data",
                 f"members serve with different data: {before.name} is at revision {first.revision} after entry "

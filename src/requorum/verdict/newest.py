@@ -12,17 +12,15 @@ unproven; then what a deposed leader's log holds on its own counts as well, as n
 Where another log tells another history, what that holds behind the fork is lost with this one.
 """
 
-from collections.abc import Sequence
 from dataclasses import dataclass, replace
 
 from requorum.survey.evidence import (
-    Comparison,
     DbEvidence,
-    Fork,
     LogEvidence,
     MemberEvidence,
     MergedLog,
     Run,
+    Survey,
     Tail,
 )
 from requorum.survey.lineage import known_commit
@@ -80,15 +78,9 @@ class Newest:
         return (*self.aside, *self.beside, *self.strangers)
 
 
-def newest_of(
-    cluster: Electorate,
-    together: tuple[MergedLog, ...],
-    forks: Sequence[Fork] = (),
-    members: Sequence[MemberEvidence] = (),
-    compared: Sequence[Comparison] = (),
-    untied: Sequence[Comparison] = (),
-) -> Newest:
+def newest_of(survey: Survey, cluster: Electorate, together: tuple[MergedLog, ...]) -> Newest:
     """Compute it from the members that count, and from what lies beside any member's data dir."""
+    forks, members, compared, untied = survey.forks, survey.members, survey.compared, survey.untied
     logs = tuple(member.log for member in cluster.counted if isinstance(member.log, LogEvidence))
     highest = cluster.head.log if cluster.head is not None and isinstance(cluster.head.log, LogEvidence) else None
     why = unproven.unproven(cluster, forks) or alone.unproven(cluster, members)
@@ -137,7 +129,7 @@ def newest_of(
         unproven=why,
         apart=cluster.apart or asides.unread(cluster, forks, members) or back,
         aside=asides.histories(cluster, forks, (*compared, *untied), deposed=bool(why)),
-        beside=asides.beside(cluster, last, members),
+        beside=asides.beside(cluster, last, survey),
         strangers=(
             *asides.strangers(cluster, strange, (*compared, *untied)),
             *(asides.gone(cluster, compared) if why else ()),

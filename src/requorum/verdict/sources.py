@@ -29,7 +29,7 @@ def ranked(
     if not sources and newest.log is not None:
         # The db of a removed member is what the cluster's log wrote, record by record, as far as it goes.
         sources = [source for member in cluster.removed for source in _of_member(member, newest, cluster)]
-    ahead, saved = from_snapshots(survey, newest, cluster, findings)
+    ahead, lacking, saved = from_snapshots(survey, newest, cluster, findings)
     if newest.log is not None and own_words(cluster, "index")[0] > newest.last:
         findings.append(Finding(code="commit-ahead", level="danger", subject="cluster", text=text_of(newest.unproven)))
     wrote, who = own_words(cluster, "revision")
@@ -39,7 +39,7 @@ def ranked(
         by = f" ({who} says so)" if wrote > survey.seen_revision else ""
         text = f"revision {seen} was served{by}, and the history that is followed ends {short} before it"
         why: Doubt = Reason("revision-ahead", text)
-        sources = [_less(source, short, why) for source in sources]
+        sources = [_less(source, max(short, lacking), why) for source in sources]
         saved = [
             _less(source, min(seen - source.revision, short), why) if source.revision < seen else source
             for source in saved
@@ -49,7 +49,7 @@ def ranked(
         text = f"a snapshot is {ahead} revisions ahead of every disk: the disks went back in time"
         why = Reason("snapshot-ahead", text)
         beside = max((aside.writes for aside in newest.beside), default=0)  # counted already
-        sources = [_less(source, max(ahead - beside, 0), why) for source in sources]
+        sources = [_less(source, max(lacking - beside, 0), why) for source in sources]
         top = max(source.revision for source in saved if not source.last_resort)
         saved = [
             _less(source, min(top - source.revision, ahead), why) if source.revision < top else source

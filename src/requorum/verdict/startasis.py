@@ -28,7 +28,7 @@ from requorum.survey.evidence import (
     Unknown,
     VoterSet,
 )
-from requorum.survey.lineage import known_commit
+from requorum.survey.lineage import highest_revision, known_commit
 from requorum.verdict.asides import index_counted
 from requorum.verdict.codes import LeftBehindCode, NoStartCode, Reason, text_of
 from requorum.verdict.identity import member_id
@@ -122,6 +122,10 @@ def start_as_is(survey: Survey, cluster: Electorate, newest: Newest) -> tuple[St
         return None, Reason(
             "commit-beyond-wals", f"entry {max(seen)} was committed, but the highest log that is left ends at {best[1]}"
         )
+    if newest.point.index > best[1] and newest.point.revision > max(map(highest_revision, fit)):
+        # A db whose own WAL was cut can look contradicted, but its revision still shows writes that the others lack.
+        text = f"a db is at entry {newest.point.index}, but the highest log that is left ends at {best[1]}"
+        return None, Reason("commit-beyond-wals", text)
     if newest.unproven:
         return None, Reason("unproven", f"it is not proven that nothing else would be lost: {newest.unproven}")
     for aside in (*newest.aside, *newest.beside):

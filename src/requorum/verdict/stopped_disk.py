@@ -93,7 +93,7 @@ def _diverged(survey: Survey, member: MemberEvidence, running: _Running) -> Ahea
     """Find writes that the running cluster lost before it continued, so that the disk only seems to lag."""
     writes, began, db = held_alone(member, survey.untied), restored_at(running.members), member.db
     other = isinstance(member.log, LogEvidence) and _of_another_cluster(member, running)
-    if began and other and isinstance(db, DbEvidence) and db.sound and db.revision > began:
+    if began and other and isinstance(db, DbEvidence) and db.sound and _committed_revision(member, db) > began:
         writes = max(writes, highest_revision(member) - began)
     if not writes:
         return None
@@ -105,6 +105,13 @@ def _diverged(survey: Survey, member: MemberEvidence, running: _Running) -> Ahea
         detail=f"it holds at most {writes} writes that those that serve lack: they were set back, or restored from something "
         f"older",
     )
+
+
+def _committed_revision(member: MemberEvidence, db: DbEvidence) -> int:
+    """Return the db's revision plus the committed writes that it has not applied yet, if their replay is exact."""
+    if not isinstance(member.tail, Tail) or member.tail.doubts:
+        return db.revision
+    return db.revision + count(within(member.tail.writes, 0, known_commit(member)))
 
 
 def _other_cluster_ahead(member: MemberEvidence, running: _Running) -> Ahead | None:

@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from typing import Literal
 
 from requorum.survey.around_values import CUT_OFF_LOG, Around
-from requorum.survey.evidence import DbEvidence, Fork, LogEvidence, MemberEvidence, VoterSet
+from requorum.survey.evidence import DbEvidence, Fork, LogEvidence, MemberConfig, MemberEvidence, VoterSet
 from requorum.survey.lineage import fork_of
 from requorum.verdict import alone, poweroff
 from requorum.verdict.codes import Doubt, Reason
@@ -220,6 +220,8 @@ def before_a_restore(cluster: Electorate, members: Sequence[MemberEvidence], rea
         for peer in member.db.peers
         for url in peer.peer_urls
     }
+    # A restore without flags records localhost, but the configurations still have the members' URLs.
+    urls |= {url for member in members if isinstance(member.config, MemberConfig) for url in member.config.peer_urls}
     found = [
         (folder.revision + max(folder.last_index - folder.consistent_index, 0), member.name, folder.path)
         for member in members
