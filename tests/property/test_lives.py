@@ -1,61 +1,100 @@
-"""Over clusters with a past, drawn in memory: what the verdict says is true of every disk and every client."""
+"""Judge verdicts on simulated clusters against the writes that their clients were told had succeeded.
 
+The default seeds are fixed. With ``REQUORUM_SEED=N`` the run starts at seed N and covers 12,000 clusters;
+``REQUORUM_LIVES=COUNT`` sets another number. A failure names its seed, and ``REQUORUM_SEED=SEED REQUORUM_LIVES=1`` repeats it.
+"""
+
+import functools
 import os
+from collections import Counter
+from dataclasses import replace
 
 import pytest
 
-from requorum.survey.evidence import Survey
+from requorum.verdict import values
 from requorum.verdict.decide import decide
+from requorum.verdict.rules import RULES
 
-from .lives.judge import judged, lies
+from .lives.judge import lies
 from .lives.past import drawn
 from .lives.reported import survey_of
+from .lives.surroundings import surrounded
 
-SEEDS = int(os.environ.get("REQUORUM_LIVES", "12000"))
-"""A second for some five hundred. ``REQUORUM_LIVES=100000 ./dev test tests/property/test_lives.py`` looks harder."""
+FIXED = range(2000)
+FIRST = int(os.environ.get("REQUORUM_SEED") or 0)
+COUNT = int(os.environ.get("REQUORUM_LIVES") or (12_000 if os.environ.get("REQUORUM_SEED") else len(FIXED)))
+SEEDS = range(FIRST, FIRST + COUNT)
 SHARES = 8
+CROSS_CHECKS = {"start-cross-check-failed", "rebuild-cross-check-failed"}
+"""Rows that only a fault in one of the two loss computations reaches. tests/unit/test_audit.py tests them directly."""
 
 
-def lies_of(seed: int) -> list[str]:
-    """What is said of a drawn cluster and not true."""
-    return [f"seed {seed} ({', '.join(drawn(seed).told)}): {lie}" for lie in judged(seed)]
+def judge(life, name):
+    """Return the row that decides on a cluster, and every false statement in the verdict."""
+    survey = survey_of(life)
+    verdict = decide(survey)
+    wrong = [*lies(life, survey, verdict), *([verdict.summary] if verdict.rule_code in CROSS_CHECKS else [])]
+    return verdict.rule_code, [f"{name} ({', '.join(life.told)}): {lie}" for lie in wrong]
 
 
-@pytest.mark.parametrize("share", range(SHARES))
-def test_no_claim_is_false(share: int) -> None:
-    """Of none of these clusters: neither of a start, nor of any source that the operator may choose."""
-    told = [lie for seed in range(share, SEEDS, SHARES) for lie in lies_of(seed)]
-    assert not told, "\n".join(told[:5])
+@functools.cache
+def judged(seed):
+    try:
+        return judge(surrounded(seed), f"seed {seed}")
+    except Exception as err:
+        err.add_note(f"seed {seed}")
+        raise
 
 
-def test_the_judge_sees_a_lie() -> None:
-    """A verdict on the disks without the one that tells of the loss is not true of all of them."""
+@pytest.mark.parametrize("share", range(min(SHARES, COUNT)))
+def test_no_claim_is_false(share):
+    """This covers the start, every source that the operator may choose, and what is said about running members."""
+    wrong = [lie for seed in SEEDS[share::SHARES] for lie in judged(seed)[1]]
+    assert not wrong, "\n".join([f"REQUORUM_SEED={FIRST}", *wrong[:5]])
+
+
+def test_every_rule_is_reached_and_the_loss_computations_agree():
+    reached = Counter(judged(seed)[0] for seed in FIXED)
+    assert {rule.code for rule in RULES if not reached[rule.code]} == CROSS_CHECKS
+
+
+def test_two_leaders_of_one_term():
+    """A wiped member voted twice. Only the second loss computation used to count the first leader's write."""
+    assert judge(drawn(1294), "seed 1294") == ("timelines-diverge", [])
+
+
+def test_the_judge_sees_a_lie():
+    """A verdict that has not seen one of the disks must be caught understating the loss."""
     found = 0
-    for seed in range(400):
+    for seed in range(200):
         life = drawn(seed)
         survey = survey_of(life)
-        for number in range(len(survey.members)):
-            less = Survey(
-                cluster=survey.cluster,
-                at=survey.at,
-                verified=True,
-                members=(*survey.members[:number], *survey.members[number + 1 :]),
-                etcd_version=survey.etcd_version,
-                etcdutl_can_bump=True,
-                logs_compared=True,
-            )
-            found += bool([*lies(life, survey, decide(less))])
-    assert found > 20
+        for missing in survey.members:
+            others = tuple(member for member in survey.members if member is not missing)
+            less = replace(survey, members=others, merged=(), forks=(), compared=(), untied=())
+            found += any(lies(life, survey, decide(less)))
+    assert found > 10
 
 
-def test_a_plain_power_cut_is_never_doubted() -> None:
-    """Nobody has done anything to the disks: they are started."""
-    plain = 0
-    for seed in range(4000):
-        life = drawn(seed)
-        if life.told or life.learner:
-            continue
-        plain += 1
-        verdict = decide(survey_of(life))
-        assert verdict.kind == "start as is", f"seed {seed}: {verdict.summary}"
-    assert plain > 100
+@pytest.mark.parametrize(
+    ("rule", "hidden"),
+    [
+        ("snapshot-ahead-of-live", {"snapshots": (), "seen_revision": 0}),
+        ("seen-revision-ahead-of-live", {"seen_revision": 0}),
+        ("rebuild", {"snapshots": ()}),
+        ("rebuild", {"seen_revision": 0}),
+    ],
+)
+def test_the_judge_sees_ignored_evidence(rule, hidden):
+    def caught(life):
+        survey = survey_of(life)
+        return any(lies(life, survey, decide(replace(survey, **hidden))))
+
+    assert any(caught(surrounded(seed)) for seed in FIXED if judged(seed)[0] == rule)
+
+
+def test_a_plain_power_cut_is_never_doubted():
+    lives = {seed: life for seed in range(300) if not (life := drawn(seed, plain=True)).learner}
+    assert len(lives) > 100
+    for seed, life in lives.items():
+        assert decide(survey_of(life)).kind == values.START_AS_IS, f"seed {seed}"

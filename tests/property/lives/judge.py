@@ -2,20 +2,109 @@
 
 from collections.abc import Iterator, Sequence
 
+from requorum.procedures import ahead
 from requorum.survey.evidence import Piece, Survey
+from requorum.verdict import values
 from requorum.verdict.basis import start_loss
-from requorum.verdict.decide import decide
+from requorum.verdict.stopped_disk import IN_FLIGHT
 from requorum.verdict.values import Source, Verdict
 
-from .past import CLUSTER, Disk, Entry, Life, drawn
-from .reported import made_of, survey_of
+from .past import CLUSTER, Disk, Entry, Life
+from .reported import made_of, saved
 
 
 def lies(life: Life, survey: Survey, verdict: Verdict) -> Iterator[str]:
     """What is said and not true."""
-    named = {finding.subject for finding in verdict.findings if "contradicts what is checked" in finding.text}
+    if life.running:
+        yield from _of_running(life, survey, verdict)
+    else:
+        yield from _of_losses(life, verdict)
+        yield from _of_seen_revision(life, verdict)
+    if verdict.kind == values.NOTHING and (life.hidden or any(one.data for one in saved(life).values())):
+        yield "nothing is said to be usable, but a snapshot has data, or not everything was read"
+
+
+def _of_running(life: Life, survey: Survey, verdict: Verdict) -> Iterator[str]:
+    """Judge a verdict on a cluster with running members."""
+    if verdict.kind in (values.START_AS_IS, values.REBUILD, values.NOTHING):
+        yield f"{verdict.kind}, although members serve"
+    answering = [life.disks[n] for n in life.running if n not in life.silent]
+    served = {entry.number for disk in answering for entry in (*disk.data, *disk.log[: disk.commit])}
+    revision = 1 + max(len(disk.data) for disk in answering)
+    trusted = verdict.kind in (values.HEALTHY, values.REPLACE_MEMBERS)
+    untouched = not (life.forgetful or life.foreign or life.skipped or life.altered or any(life.shared))
+    untouched = untouched and not any(disk.put_there or disk.id for disk in life.disks.values())
+    for member, (n, disk) in zip(survey.members, sorted(life.disks.items()), strict=True):
+        kept = ahead.why(survey, member)
+        proven = _proven(disk)
+        if all(disk.cluster != other.cluster for other in answering) or disk.restored:
+            # Without a common WAL, only dbs can be compared.
+            proven = set() if disk.no_db or disk.bad_db else proven & {entry.number for entry in disk.data}
+        if n not in life.running and (lost := (proven & life.acknowledged) - served):
+            if trusted:
+                yield f"{verdict.kind}, but only m{n} has {len(lost)} acknowledged writes"
+            if not kept:
+                yield f"m{n} may be replaced, but only it has {len(lost)} acknowledged writes"
+        if kept and (trusted or untouched):
+            yield f"{verdict.rule_code}, and m{n} may not be replaced although it only lags or is damaged: {kept}"
+    if untouched and not life.silent and not trusted:
+        yield f"{verdict.rule_code}, although the running quorum has every acknowledged write"
+    if trusted and len({disk.data for disk in answering}) > 1:
+        yield f"{verdict.kind}, but the running members have different data"
+    if trusted and life.seen > revision:
+        yield f"{verdict.kind} at revision {revision}, but {life.seen} was served"
+    for snapshot, disk in saved(life).items():
+        if trusted and snapshot.db.sound and 1 + len(disk.data) > revision + IN_FLIGHT:
+            yield f"{verdict.kind} at revision {revision}, but {snapshot.name} is far ahead"
+
+
+def _proven(disk: Disk) -> set[int]:
+    """Return the writes that a disk has intact and knows to be committed."""
+    return disk.shown & {entry.number for entry in (*disk.data, *disk.log[: disk.commit])}
+
+
+def _left_over(life: Life, leftover: Disk) -> set[int]:
+    """Return the writes in a leftover directory that a survey can tell from the data dirs' own.
+
+    Its db is compared, but of its WAL only the last term and index are read. Entries that a data dir has overwritten without
+    moving to a later term look like the same entries.
+    """
+    hidden = {
+        mine.number
+        for disk in life.disks.values()
+        for mine, other in zip(leftover.log, disk.log, strict=False)
+        if mine != other and other.term <= leftover.last[0]
+    }
+    return _proven(leftover) - (hidden - {entry.number for entry in leftover.data})
+
+
+def _of_seen_revision(life: Life, verdict: Verdict) -> Iterator[str]:
+    """Check that every bound reaches the revision that the operator has seen."""
+    for source in verdict.sources:
+        if source.loss.known and source.revision + source.loss.at_most < life.seen:
+            yield f"{source.id}: revision {source.revision} and {source.loss.at_most} lost, but {life.seen} was served"
+    if verdict.start is not None and (loss := start_loss(verdict.basis)).known:
+        for leader in _electable(life, verdict.start.first):
+            if 1 + len(leader.writes(len(leader.log))) + loss.at_most < life.seen:
+                yield f"start, led by m{leader.member}: it does not reach revision {life.seen}, which was served"
+
+
+def _of_losses(life: Life, verdict: Verdict) -> Iterator[str]:
+    """Judge the loss of every source and of the start against the acknowledged writes."""
+    named = {finding.subject for finding in verdict.findings if finding.code == "db-contradicted"}
+    snapshots = saved(life)
+    foreign = {finding.subject for finding in verdict.findings if finding.code == "snapshot-other-incarnation"}
     shown = {
         number for n, disk in life.disks.items() if f"m{n}" not in named or n == life.backup for number in disk.shown
+    }
+    shown |= {
+        entry.number
+        for one, disk in snapshots.items()
+        if one.db.sound and one.path not in foreign
+        for entry in disk.data
+    }
+    shown |= {
+        number for disk in life.leftovers.values() if disk.cluster == CLUSTER for number in _left_over(life, disk)
     }
     shown -= _deposed(life)
     forgotten = bool(life.forgetful) and not life.majority_of_logs
@@ -45,7 +134,8 @@ def lies(life: Life, survey: Survey, verdict: Verdict) -> Iterator[str]:
 
     for source in verdict.sources:
         if source.loss.known:
-            state = {entry.number for entry in _built(life, source)}
+            restored = [disk.data for one, disk in snapshots.items() if one.name == source.id]
+            state = {entry.number for entry in (restored[0] if restored else _built(life, source))}
             yield from held(source.id, source.member, state, source.loss.at_most, not source.loss.unproven)
     if verdict.start is not None:
         loss = start_loss(verdict.basis)
@@ -97,10 +187,3 @@ def _electable(life: Life, first: Sequence[str]) -> list[Disk]:
     disks = [life.disks[int(name[1:])] for name in first]
     need = 1 if len(first) == 1 else life.majority
     return [disk for disk in disks if sum(other.last <= disk.last for other in disks) >= need]
-
-
-def judged(seed: int) -> list[str]:
-    """The lies of one seed."""
-    life = drawn(seed)
-    survey = survey_of(life)
-    return [*lies(life, survey, decide(survey))]

@@ -23,7 +23,8 @@ class Entry:
 class Disk:
     """What a member has on its disk. ``at``: its db is at this entry, and holds the writes ``data``; ``base``: what a
     restored db was made of, and ``begins`` the entry at which it was. ``served``: it served as another cluster when this one had
-    stopped. ``put_there``: the db is none of this log's. ``changes``: those of the members that the db has applied."""
+    stopped. ``put_there``: the db is none of this log's. ``changes``: those of the members that the db has applied.
+    ``skipped``: a write that the db counts as applied and lacks."""
 
     member: int
     log: list[Entry] = field(default_factory=list)
@@ -48,6 +49,7 @@ class Disk:
     put_there: bool = False
     changes: tuple[Entry, ...] = ()
     born: int = 1
+    skipped: Entry | None = None
 
     def apply(self, at: int) -> None:
         """Save the db at an entry."""
@@ -66,7 +68,12 @@ class Disk:
 
     def writes(self, upto: int) -> list[Entry]:
         """What was written up to an entry."""
-        return [*self.base, *(entry for entry in self.log[:upto] if entry.writes)]
+        return [*self.base, *(entry for entry in self.log[:upto] if entry.writes and entry != self.skipped)]
+
+    @property
+    def voters(self) -> tuple[int, ...]:
+        """Who votes at the end of the log."""
+        return next((entry.voters for entry in reversed(self.log) if entry.voters is not None), ())
 
     @property
     def shown(self) -> set[int]:
@@ -81,6 +88,16 @@ class Disk:
         if not self.no_db and not self.bad_db:
             out |= {entry.number for entry in self.data}
         return out
+
+
+@dataclass(frozen=True, slots=True)
+class Snapshot:
+    """A saved copy of the db of ``disk``. ``found``: it is next to a data dir, and the operator did not name it."""
+
+    path: str
+    disk: Disk
+    found: bool = False
+    bad_checksum: bool = False
 
 
 class Life:
@@ -111,6 +128,18 @@ class Life:
         self.cut: set[int] = set()
         self.bare = False
         self.backup = 0
+        self.at_outage: dict[int, Disk] = {}
+        # The rest is drawn in surroundings.py.
+        self.snapshots: list[Snapshot] = []
+        self.leftovers: dict[int, Disk] = {}
+        self.seen = 0
+        self.running: dict[int, int] = {}  # member -> its leader
+        self.silent: set[int] = set()  # running, but on hosts that do not answer
+        self.shared = (0, 0)  # the first member's disk is also the second's, which runs on it
+        self.hidden = ""  # why data may exist that the survey cannot read
+        self.eager = False  # the operator is likely to start it again
+        self.skipped = 0
+        self.altered = 0
 
     def _entry(self, term: int, *, writes: bool = False, voters: tuple[int, ...] | None = None) -> Entry:
         self.count += 1
@@ -427,7 +456,7 @@ class Life:
     def remove(self, *, settled: bool = True) -> None:
         """A member is removed by the book; its disk stays where it is. Not ``settled``: hardly anybody knows yet that
         this is committed."""
-        leader = self._leader()
+        leader = self.leader()
         if self.size < 3 or not leader:
             return
         out = self.rng.choice([n for n in self.everyone if n != leader])
@@ -447,14 +476,14 @@ class Life:
         self.match[leader].pop(out, None)
         self.out, self.changing = out, True
 
-    def _leader(self) -> int:
+    def leader(self) -> int:
         """Who leads in the highest term; 0 for nobody."""
         highest = max(self.disks[n].term for n in self.everyone)
         return next((n for n in self.everyone if self.leads.get(n) == self.disks[n].term == highest), 0)
 
     def add(self) -> None:
         """Another member joins, as a learner."""
-        leader = self._leader()
+        leader = self.leader()
         if not leader:
             return
         self.learner = self.size + 1
@@ -467,7 +496,7 @@ class Life:
 
     def promote(self) -> None:
         """The learner may vote now, and hardly anybody knows yet that this is committed."""
-        leader = self._leader()
+        leader = self.leader()
         if not leader:
             return
         new, disk = self.learner, self.disks[leader]
@@ -553,6 +582,7 @@ class Life:
             and (n not in self.hurt or n in self.forgetful)
             and n not in self.forced
             and self.disks[n].log
+            and not (n in self.leftovers and len(self.leftovers[n].log) >= committed)
         ]
         if self.changing:
             return ""  # what was committed before a change was held by those who voted then
@@ -585,8 +615,8 @@ PASTS: tuple[Callable[[Life], None], ...] = (
 DAMAGE = ("no snap", "hole", "hole", "cut", "broken", "silent", "torn", "no log", "no db", "bad db", "gone")
 
 
-def drawn(seed: int) -> Life:
-    """A cluster, its life, its past and its damage."""
+def drawn(seed: int, *, plain: bool = False) -> Life:
+    """A cluster, its life, its past and its damage. ``plain``: only a power cut."""
     rng = Random(seed)
     life = Life(rng)
     life.bare = seed % 5 == 0  # copied data dirs: nothing but the disks tells whose they are
@@ -608,6 +638,9 @@ def drawn(seed: int) -> Life:
     for disk in life.disks.values():
         if disk.at > len(disk.log):
             disk.apply(len(disk.log))
+    life.at_outage = {n: disk.copy() for n, disk in life.disks.items()}
+    if plain:
+        return life
     pasts = [rng.choice(PASTS) for _ in range(rng.choice([0, 1, 1, 1, 2]))]
     if Life.set_back in pasts or Life.force in pasts:
         pasts = [past for past in pasts if past is not Life.restored]

@@ -1,8 +1,9 @@
 """What a survey would report of these disks."""
 
 from collections.abc import Iterator, Sequence
+from dataclasses import replace
 
-from requorum import legacy
+from requorum.survey.around_values import Around, FoundFolder, FoundRun, Unread
 from requorum.survey.evidence import (
     Checked,
     Comparison,
@@ -10,6 +11,7 @@ from requorum.survey.evidence import (
     Fault,
     Footing,
     Fork,
+    LiveEvidence,
     LogEvidence,
     MemberConfig,
     MemberEvidence,
@@ -20,6 +22,7 @@ from requorum.survey.evidence import (
     ProcessDeployment,
     ProcessEvidence,
     Run,
+    SnapshotEvidence,
     Stand,
     Survey,
     Tail,
@@ -27,9 +30,10 @@ from requorum.survey.evidence import (
     Unknown,
     VoterSet,
 )
+from requorum.survey.lineage import of_one_log
 from requorum.survey.merged import Route, routes
 
-from .past import Disk, Entry, Life
+from .past import CLUSTER, Disk, Entry, Life
 
 GONE = Unknown(code="absent", unknown="there is no such folder")
 
@@ -37,8 +41,11 @@ GONE = Unknown(code="absent", unknown="there is no such folder")
 def survey_of(life: Life) -> Survey:
     """The evidence of these disks."""
     forks = tuple(_forks(life))
-    members = tuple(_member(life, n) for n in sorted(life.disks))
-    merged = tuple(_merged(life, route) for route in routes(members, forks=forks))
+    members = tuple(_surrounded(life, n) for n in sorted(life.disks))
+    snapshots = saved(life)
+    # While a member answers, a survey neither compares dbs nor merges WALs.
+    merged = () if life.running else tuple(_merged(life, route) for route in routes(members, forks=forks))
+    compared = () if life.running else (*_compared(life), *_with_snapshots(life, snapshots))
     return Survey(
         cluster="demo",
         at="2026-01-01T00:00:00+00:00",
@@ -48,9 +55,134 @@ def survey_of(life: Life) -> Survey:
         etcdutl_can_bump=True,
         merged=merged,
         forks=forks,
-        compared=tuple(_compared(life)),
+        compared=compared,
+        snapshots=tuple(snapshots),
+        seen_revision=life.seen,
+        untied=tuple(_untied(life, members, forks)),
         logs_compared=True,
     )
+
+
+def saved(life: Life) -> dict[SnapshotEvidence, Disk]:
+    """Return the snapshots and the dbs of leftover directories that a survey reads, each with its content."""
+    out = {}
+    for one in life.snapshots:
+        db = _saved_db(life, one.disk, one.path, sealed=True)
+        if one.bad_checksum:
+            db = replace(db, faults=(Fault(path=one.path, offset=0, kind="trailer", detail="the checksum is wrong"),))
+        out[SnapshotEvidence(path=one.path, host="", db=db, found=one.found)] = one.disk
+    for n, disk in life.leftovers.items():
+        if n not in life.silent and disk.cluster == CLUSTER:
+            db = _saved_db(life, disk, f"/var/lib/m{n}.old/member/snap/db", sealed=False)
+            out[SnapshotEvidence(path=db.path, host=f"host{n}", db=db, found=True)] = disk
+    return out
+
+
+def _saved_db(life: Life, disk: Disk, path: str, *, sealed: bool) -> DbEvidence:
+    db = _db(life, disk)
+    footing = Unknown(code="undetermined", unknown="no log to compare it with")
+    return replace(db, path=path, saved_snapshot=sealed, checked=replace(db.checked, trailer=sealed), footing=footing)
+
+
+def _surrounded(life: Life, n: int) -> MemberEvidence:
+    """Return a member's evidence with its answer and what is next to its data dir."""
+    member = _member(life, n)
+    if n in life.silent or life.hidden == "denied":
+        unknown = Unknown(code="unreachable" if n in life.silent else "denied", unknown="it cannot be read")
+        return replace(member, db=unknown, log=unknown, tail=unknown, reachable=n not in life.silent)
+    if n == life.shared[1]:
+        owner = _member(life, life.shared[0])
+        member = replace(member, db=owner.db, log=owner.log, tail=owner.tail, live=_live(life, life.shared[0]))
+    elif n in life.running and n != life.shared[0]:
+        member = replace(member, live=_live(life, n), process=replace(member.process, pids=(100 + n,)))
+    run = FoundRun(run="R-1", path="/var/lib/requorum/R-1", cluster="demo", state="stopped or running", holds=("old",))
+    around = Around(
+        folders=(_folder(life, n),) if n in life.leftovers else (),
+        runs=(run,) if life.hidden == "set aside" else (),
+        unread=(Unread(path="/var/lib/old", why="denied"),) if life.hidden == "leftovers denied" else (),
+    )
+    return replace(member, around=around, disk=("shared",) if n in life.shared else ())
+
+
+def _folder(life: Life, n: int) -> FoundFolder:
+    disk = life.leftovers[n]
+    peers = _peers(life, disk)
+    return FoundFolder(
+        path=f"/var/lib/m{n}.old",
+        cluster_id=disk.cluster,
+        member_id=disk.id or n,
+        last_term=disk.last[0],
+        last_index=disk.last[1],
+        db=f"/var/lib/m{n}.old/member/snap/db",
+        revision=1 + len(disk.data),
+        consistent_index=disk.at,
+        ids=tuple(peer.id for peer in peers),
+        urls=tuple(url for peer in peers for url in peer.peer_urls),
+    )
+
+
+def _live(life: Life, n: int) -> LiveEvidence:
+    disk = life.disks[n]
+    lowest = min(len(life.disks[other].data) for other in life.running if other not in life.silent)
+    return LiveEvidence(
+        member_id=_id(life, n),
+        cluster_id=disk.cluster,
+        leader=_id(life, life.running[n]),
+        revision=1 + len(disk.data),
+        raft_index=disk.commit,
+        raft_term=disk.term,
+        version="3.5.30",
+        errors=(),
+        members=_peers(life, disk),
+        applied_index=disk.at,
+        hash=f"{_hash(disk, lowest)} revision {1 + lowest}, compacted at 0",
+    )
+
+
+def _hash(disk: Disk, count: int) -> str:
+    """Return a hash of the first ``count`` writes in a db."""
+    return str(hash(tuple(entry.number for entry in disk.data[:count])))
+
+
+def _sound_dbs(life: Life) -> dict[int, Disk]:
+    return {
+        n: disk for n, disk in life.disks.items() if not (disk.gone or disk.no_db or disk.bad_db or n in life.silent)
+    }
+
+
+def _with_snapshots(life: Life, snapshots: dict[SnapshotEvidence, Disk]) -> Iterator[Comparison]:
+    """Compare each sound snapshot with each db at the lower of their revisions."""
+    for snapshot, its in snapshots.items():
+        for n, disk in _sound_dbs(life).items() if snapshot.db.sound else ():
+            count = min(len(its.data), len(disk.data))
+            stands = (
+                Stand(member=f"m{n}", value=_hash(disk, count)),
+                Stand(member=snapshot.name, value=_hash(its, count)),
+            )
+            yield Comparison.records(1 + count, stands)
+
+
+def _untied(life: Life, members: Sequence[MemberEvidence], forks: Sequence[Fork]) -> Iterator[Comparison]:
+    """Compare the dbs whose WALs share no entry with the furthest one, as :mod:`requorum.survey.untied` does."""
+    dbs, evidence = _sound_dbs(life), dict(zip(sorted(life.disks), members, strict=True))
+    asked = [n for n in dbs if n in life.running or not life.running]
+    furthest = max(asked, key=lambda n: (len(dbs[n].data), n), default=0)
+    for n, disk in dbs.items() if furthest else ():
+        restored = (
+            life.running and disk.restored and isinstance(evidence[n].log, LogEvidence) and not dbs[furthest].restored
+        )
+        if n == furthest or n in life.running or (of_one_log(evidence[n], evidence[furthest], forks) and not restored):
+            continue
+        logs = [evidence[number].log for number in (n, furthest)]
+        if not life.running and len({log.cluster_id for log in logs if isinstance(log, LogEvidence)}) > 1:
+            continue
+        count, names = len(disk.data), (f"m{n}", f"m{furthest}")
+        if count > len(dbs[furthest].data):
+            continue  # the running member cannot be asked for a revision that it has not reached
+        shared = max(size for size in range(count + 1) if disk.data[:size] == dbs[furthest].data[:size])
+        yield Comparison.records(1 + shared, tuple(Stand(member=name, value="the same") for name in names))
+        if shared < count:
+            yield Comparison.records(1 + count, tuple(Stand(member=name, value=name) for name in names))
 
 
 def _readable(disk: Disk) -> dict[int, Entry]:
@@ -60,7 +192,7 @@ def _readable(disk: Disk) -> dict[int, Entry]:
 
 
 def _forks(life: Life) -> Iterator[Fork]:
-    logs = {n: _readable(disk) for n, disk in life.disks.items()}
+    logs = {n: _readable(disk) for n, disk in life.disks.items() if n not in life.silent}
     seen: set[frozenset[str]] = set()
     for index in range(1, max((len(disk.log) for disk in life.disks.values()), default=0) + 1):
         groups: dict[tuple[int, int], dict[int, set[str]]] = {}
@@ -168,6 +300,8 @@ def _db(life: Life, disk: Disk) -> DbEvidence:
             footing = Footing(kind="refuted", index=0, why="no log that is left can have made it")
     elif disk.at and not held:
         footing = Footing(kind="beyond", index=len(disk.log), extra=len(disk.data) - len(disk.writes(disk.at)))
+    if disk is life.disks.get(life.altered):
+        footing = Footing(kind="altered", index=disk.at, why="no entry wrote one of its records")
     return DbEvidence(
         path="/d/db",
         modified=f"2026-01-01 0{int(disk.served)}:00:00 UTC",
@@ -189,6 +323,7 @@ def _db(life: Life, disk: Disk) -> DbEvidence:
         checked=Checked(hash="a", revision=revision, total_keys=1, live_keys=1, total_size=1, trailer=False, gaps=()),
         faults=(bad,) if disk.bad_db else (),
         footing=footing,
+        of_its_log=bool(disk.skipped),
     )
 
 
@@ -203,18 +338,18 @@ def _log(life: Life, n: int) -> LogEvidence:
         else:
             runs.append([index, index, term])
     last = whole[-1] if whole else 0
-    reasons = [f"0.wal is damaged at byte 4096 (entry {hole}): the checksum is wrong" for hole in sorted(disk.holes)]
+    reasons = [("wal-damaged", f"entry {hole} is damaged") for hole in sorted(disk.holes)]
     if disk.end in ("cut", "broken"):
-        reasons.append("0.wal is damaged at byte 8192: what follows cannot be read")
+        reasons.append(("wal-damaged", "the end is damaged"))
     if last < disk.at and not disk.no_db:
-        reasons.append(f"it would swallow writes: the log ends at index {last}, the db is at {disk.at} already")
+        reasons.append(("db-ahead-of-wal", "the db is ahead of the WAL"))
     sets = tuple(
         VoterSet(index=index, voters=voters, learners=entry.learners)
         for index, entry in sorted(_readable(disk).items())
         if (voters := entry.voters) is not None
     )
     if disk.no_snap:
-        reasons.append("entries are missing behind index 0")
+        reasons.append(("snap-missing", "no .snap file is usable"))
         named = _peers(life, disk)
         sets = (
             VoterSet(
@@ -238,8 +373,8 @@ def _log(life: Life, n: int) -> LogEvidence:
         commit=disk.commit,
         end=disk.end,
         reads_from=0,
-        refusals=tuple(reasons),
-        refusal_codes=tuple(legacy.upgrade("LogEvidence", {"refusals": reasons})["refusal_codes"]),
+        refusals=tuple(text for _, text in reasons),
+        refusal_codes=tuple(code for code, _ in reasons),
         voter_sets=sets,
         possible_writes=tuple(Run(first=index, last=index) for index in whole if disk.log[index - 1].writes),
         unreadable=holes,

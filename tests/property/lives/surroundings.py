@@ -1,0 +1,223 @@
+"""What a survey finds besides the data dirs: snapshots, leftover directories, running members and a seen revision.
+
+These draws come after the cluster's past and use their own random numbers, so they do not change the past of a seed.
+"""
+
+from dataclasses import replace
+from random import Random
+
+from .past import CLUSTER, Disk, Life, Snapshot, drawn
+
+
+def surrounded(seed: int) -> Life:
+    """Return the cluster of a seed, with everything that a survey finds around it."""
+    life = drawn(seed, plain=seed % 4 == 3)
+    life.rng = rng = Random(f"surroundings {seed}")
+    if not life.told and rng.random() < 0.7:
+        rng.choice(
+            (
+                *[_rolled_back_far] * 4,
+                _skipped_entry,
+                _altered_db,
+                _only_a_removed_db,
+                *[_forced_without_db, _one_restored] * 2,
+            )
+        )(life)
+    elif rng.random() < 0.06:
+        _data_dirs_gone(life)
+    if rng.random() < 0.2:
+        _leftovers(life)
+    for number in range(rng.choice((0, 0, 0, 0, 0, 1, 1, 2))):
+        _snapshot(life, f"/backup/{number}.db", rng.choice(_moments(life)))
+    if rng.random() < 0.15:
+        life.seen = 1 + len(_committed(rng.choice(_moments(life))).data)
+    if not life.bare and rng.random() < (0.7 if life.eager else 0.35):
+        _start(life)
+    return life
+
+
+def _moments(life: Life) -> list[dict[int, Disk]]:
+    """Return the times that a backup or a seen revision may be from; the last one before the outage is the likeliest."""
+    return [*life.earlier, *[life.at_outage] * 3]
+
+
+def _committed(moment: dict[int, Disk]) -> Disk:
+    """Return the state that clients could see at a moment."""
+    disk = max(moment.values(), key=lambda one: one.commit).copy()
+    disk.apply(disk.commit)
+    return disk
+
+
+def _snapshot(life: Life, path: str, moment: dict[int, Disk]) -> None:
+    bad_checksum = life.rng.random() < 0.15
+    life.snapshots.append(Snapshot(path, _committed(moment), found=life.rng.random() < 0.3, bad_checksum=bad_checksum))
+
+
+def _rolled_back_far(life: Life) -> None:
+    """Write for a long time, then restore all disks, or all but one, from images taken before that."""
+    leader = life.leader()
+    if not leader:
+        return
+    life.told.append("rolled back far")
+    life.eager = True
+    images = {n: disk.copy() for n, disk in life.disks.items()}
+    life.write(leader, 30)
+    for n in (*life.everyone, *life.everyone):
+        life.replicate(leader, n)
+    life.disks[leader].apply(life.disks[leader].commit)
+    life.at_outage = {n: disk.copy() for n, disk in life.disks.items()}
+    spared = leader if life.rng.random() < 0.5 else 0
+    for n in life.everyone:
+        if n != spared:
+            life.disks[n] = images[n]
+            life.touch(n)
+            life.forgetful.add(n)
+    if not spared and life.rng.random() < 0.5:
+        _snapshot(life, "/backup/latest.db", life.at_outage)
+    elif not spared:
+        life.seen = 1 + len(_committed(life.at_outage).data)
+    elif life.rng.random() < 0.7:
+        life.damage(spared, "no log")
+        others = [n for n in life.everyone if n != spared]
+        life.leads, life.match = {}, {}
+        if life.rng.random() < 0.4:
+            life.damage(spared, "bad db")
+        elif others:  # they continue until the spared disk seems to lag
+            life.eager = False
+            for n in _elect(life, max(others, key=lambda n: life.disks[n].last), others, 45):
+                life.disks[n].apply(life.disks[n].commit)
+
+
+def _forced_without_db(life: Life) -> None:
+    """Force one member to be a cluster of its own and damage its files, while the others elect a leader and stay idle."""
+    leader = life.leader()
+    if not leader or life.size < 3:
+        return
+    life.told.append("forced without a db")
+    for n in (*life.everyone, *life.everyone):
+        life.replicate(leader, n)
+    life.force()
+    others = life.voters_left()
+    life.leads, life.match = {}, {}
+    _elect(life, max(others, key=lambda n: life.disks[n].last), others, 0)
+    for n in life.forced:
+        life.damage(n, "no db")
+    for n, disk in life.disks.items():  # no timeline can be replayed from its first entry
+        if len(disk.log) > len(life.founders):
+            disk.holes.add(len(life.founders) + 1)
+            life.touch(n)
+            life.hurt.add(n)
+
+
+def _only_a_removed_db(life: Life) -> None:
+    """Remove a member, then damage the db and the first write of every other member."""
+    if not life.out:
+        life.remove()
+    for n in life.disks if life.out else ():
+        if n != life.out:
+            life.damage(n, "bad db")
+            life.damage(n, "hole")
+            life.disks[n].holes = {len(life.founders) + 1} if life.disks[n].log else set()
+
+
+def _one_restored(life: Life) -> None:
+    """Restore members by hand, in a cluster that is likely to be started again."""
+    life.told.append("restored")
+    life.eager = True
+    life.restored()
+
+
+def _skipped_entry(life: Life) -> None:
+    """Make one member's db lack a write that it counts as applied, as etcd 3.5.0 to 3.5.2 can."""
+    n = life.a_voter()
+    if life.size > 1 and len(life.disks[n].data) > 1:
+        life.told.append(f"m{n}: skipped an entry")
+        life.skipped = n
+        life.eager = True
+        if life.size == 3 and life.rng.random() < 0.5:
+            life.damage(life.rng.choice([other for other in life.everyone if other != n]), "gone")
+        life.disks[n].skipped = life.disks[n].data[0]
+        life.disks[n].apply(life.disks[n].at)
+
+
+def _altered_db(life: Life) -> None:
+    """Flip a byte in the db that goes furthest, and damage every WAL at an entry that only this db has applied."""
+    n = max(life.everyone, key=lambda number: life.disks[number].commit)
+    disk = life.disks[n]
+    disk.apply(disk.commit)
+    life.told.append(f"m{n}: altered db")
+    life.altered = n
+    hole = max((index for index, entry in enumerate(disk.log[: disk.at], 1) if entry.writes), default=0)
+    for other in life.everyone if hole and life.rng.random() < 0.7 else ():
+        if len(life.disks[other].log) >= hole:
+            life.disks[other].holes.add(hole)
+            life.touch(other)
+            life.hurt.add(other)
+
+
+def _data_dirs_gone(life: Life) -> None:
+    """Leave no readable data dir: they were lost, moved, set aside by an unfinished run, or may not be read."""
+    how = life.rng.choice(("lost", "moved", "denied", "set aside", "leftovers denied"))
+    life.told.append(f"data dirs {how}")
+    for n, disk in life.disks.items():
+        if how == "moved" and _whole(disk) and not disk.put_there:
+            life.leftovers[n] = disk.copy()
+        life.damage(n, "gone")
+    life.hidden = "" if how in ("lost", "moved") else how
+    if how == "set aside" and life.rng.random() < 0.6:  # the run was interrupted before it moved one damaged db
+        life.disks[1] = replace(life.disks[1], gone=False, no_db=False, no_log=True, bad_db=True)
+
+
+def _whole(disk: Disk) -> bool:
+    """Return whether etcd could start on a disk."""
+    damaged = disk.gone or disk.no_db or disk.no_log or disk.bad_db or disk.no_snap or disk.holes
+    return not damaged and disk.end == "clean" and 0 < len(disk.log) >= disk.at
+
+
+def _leftovers(life: Life) -> None:
+    """Keep an earlier data dir next to some members: the one from before the outage, or an older copy."""
+    for n in life.disks:
+        moment = life.at_outage if n in life.touched else life.rng.choice(life.earlier)
+        if n in moment and n not in life.leftovers and moment[n].log and life.rng.random() < 0.6:
+            life.leftovers[n] = moment[n].copy()
+
+
+def _start(life: Life) -> None:
+    """Start some of the members that can start, and let those that find a leader serve."""
+    rng = life.rng
+    able = [n for n, disk in life.disks.items() if _whole(disk) and rng.random() < 0.85]
+    alone = [n for n in able if life.disks[n].voters == (life.disks[n].id or n,) and life.size > 1]
+    ours = [
+        n
+        for n in able
+        if n in life.everyone
+        and (life.disks[n].cluster, life.disks[n].id, life.disks[n].voters) == (CLUSTER, 0, life.everyone)
+    ]
+    life.leads, life.match = {}, {}
+    life.running.update({n: n for n in alone})
+    leader = max(ours, key=lambda n: life.disks[n].last, default=0)
+    if leader and not life.forced & set(alone):
+        life.running.update(dict.fromkeys(_elect(life, leader, ours, rng.choice((0, 0, 2, 25))), leader))
+    for disk in (life.disks[n] for n in life.running):
+        if disk.put_there:  # etcd replays the WAL onto whatever db it finds
+            disk.base = disk.data
+        disk.apply(max(disk.commit, disk.at))
+    if len(life.running) > 1 and rng.random() < 0.12:  # the others' hosts do not answer
+        life.silent = set(rng.sample(sorted(life.running), len(life.running) - 1))
+    elif len(life.running) > 1 and (empty := [n for n, disk in life.disks.items() if disk.gone]) and rng.random() < 0.5:
+        life.shared = (rng.choice(sorted(life.running)), empty[0])
+
+
+def _elect(life: Life, leader: int, members: list[int], writes: int) -> list[int]:
+    """Return the members that follow ``leader`` after an election and some writes; none, and no change, without a quorum."""
+    before = {n: life.disks[n].copy() for n in members}, {*life.acknowledged}
+    if life.elect(leader, members):
+        life.write(leader, writes)
+        for n in (*members, *members):
+            life.replicate(leader, n)
+        following = [n for n in members if life.disks[n].log == life.disks[leader].log]
+        if len(following) >= life.majority:
+            return following
+    life.disks.update(before[0])
+    life.acknowledged = before[1]
+    return []
