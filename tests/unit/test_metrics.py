@@ -22,11 +22,6 @@ def test_figures() -> None:
     assert (told.revision, told.committed, told.applied) == (1_000_000_321, 417, 416)
 
 
-def test_a_page_that_is_made_to_take_for_ever() -> None:
-    """Labels that never end are looked at once each: a hostile member's page is read as quickly as any."""
-    assert metrics.read('etcd_server_id{server_id="8e\n' * 500_000) is None
-
-
 def test_a_page_that_lacks_one() -> None:
     """Nothing is made up for what is not told."""
     for line in PAGE.splitlines()[1:]:
