@@ -1,0 +1,113 @@
+"""Planning a recovery: refusals and their exit codes, warnings, and what changes after the second survey."""
+
+from dataclasses import replace
+
+import pytest
+
+from requorum.deployments.systemd.values import SystemdDeployment
+from requorum.errors import RequorumError
+from requorum.procedures import inforce, outage
+from requorum.procedures.make import make_plan
+from requorum.survey.evidence import Around
+from requorum.verdict.decide import decide
+
+from .clusters import (
+    EXPIRED,
+    KUBELET,
+    POD,
+    RUNNING,
+    UNKNOWN,
+    cluster,
+    damaged,
+    host,
+    serving,
+    steps,
+    stopped,
+    unreachable,
+    warnings,
+)
+from .evidence import GONE, db, lost
+
+TWO = (stopped(1), stopped(2))
+DAMAGED = (damaged(1), damaged(2))
+V2_KEYS = cluster(*DAMAGED, damaged(3, around=Around(v2_keys=1, v2_some=("/flannel",))))
+
+
+def plan_for(surveyed, **options):
+    return make_plan(surveyed, decide(surveyed), run="r1", tools="/opt", **options)
+
+
+@pytest.mark.parametrize(
+    ("surveyed", "options", "code", "exit_code"),
+    [
+        (cluster(serving(1), serving(2), damaged(3)), {}, "nothing-to-recover", 4),
+        (cluster(serving(1), serving(2), unreachable(3)), {}, "nothing-to-recover", 4),
+        (cluster(*TWO, unreachable(3)), {}, "member-unreachable", 4),
+        (cluster(*TWO, stopped(3, deployment=UNKNOWN)), {}, "deployment-unknown", 4),
+        (cluster(*TWO, stopped(3, place=UNKNOWN)), {}, "layout-unknown", 4),
+        (cluster(*TWO, stopped(3, certificates=(EXPIRED,))), {}, "certificate-invalid", 4),
+        (cluster(*TWO, stopped(3, process=RUNNING)), {"without": ["m3"]}, "member-running", 4),
+        (V2_KEYS, {}, "v2-keys", 4),
+        (cluster(lost(1), lost(2), stopped(3, db=UNKNOWN, log=GONE, tail=GONE)), {}, "disks-not-read", 4),
+        (cluster(lost(1), lost(2), stopped(3, db=db(90, faults=1), log=GONE, tail=GONE)), {}, "disks-not-read", 4),
+        (cluster(lost(1), lost(2), lost(3)), {}, "no-source", 6),
+    ],
+)
+def test_recovery_is_refused(surveyed, options, code, exit_code):
+    with pytest.raises(RequorumError) as caught:
+        plan_for(surveyed, **options)
+    assert (caught.value.code, caught.value.exit_code) == (code, exit_code)
+
+
+def test_certificate_that_is_still_valid_does_not_prevent_a_recovery():
+    expiring = replace(EXPIRED, not_after=86400)
+    assert plan_for(cluster(*TWO, stopped(3, certificates=(expiring,)))).kind == "start as is"
+
+
+@pytest.mark.parametrize(
+    ("surveyed", "code"),
+    [
+        (V2_KEYS, "v2-keys-dropped"),
+        (cluster(*TWO, stopped(3)), "source-chosen-over-start"),
+        (replace(cluster(*DAMAGED, damaged(3)), seen_revision=140), "seen-revision-lost"),
+    ],
+)
+def test_rebuild_from_a_named_source_warns_of_what_is_given_up(surveyed, code):
+    plan = plan_for(surveyed, source_id=decide(surveyed).sources[0].id)
+    assert plan.kind == "rebuild"
+    assert code in dict(warnings(plan))
+
+
+def test_second_survey_keeps_the_finished_steps_and_replans_the_rest():
+    hosts = [host(f"host{n}") for n in (1, 2, 3)]
+    agreed, now = (
+        plan_for(cluster(*(disk(n, deployment=POD) for n in (1, 2, 3)), hosts=hosts)) for disk in (stopped, damaged)
+    )
+    plan = inforce.decided_on(agreed, inforce.decision(agreed, now))
+    done = steps(agreed).index("look again") + 1
+    assert (agreed.kind, plan.kind) == ("start as is", "rebuild")
+    assert plan.phases == (*agreed.phases[:done], *now.phases[done:])
+    assert steps(plan)[-2] == "unpin images host1 host2 host3"
+
+
+def test_member_that_becomes_startable_is_reported_if_it_has_no_binaries():
+    agreed, now = (
+        plan_for(cluster(*TWO, disk(3, tools=GONE, deployment=SystemdDeployment()))) for disk in (damaged, stopped)
+    )
+    assert inforce.without_programs(agreed, now) == ("m3",)
+    assert inforce.without_programs(now, now) == ()
+
+
+def test_outage_estimate_grows_with_the_largest_disk_and_with_static_pods():
+    plain, large, pod = (
+        outage.seconds(plan_for(cluster(*TWO, stopped(3, **parts))).members)
+        for parts in ({}, {"place": {"used": 100 * outage.BYTES_A_SECOND}}, {"deployment": POD})
+    )
+    assert (large - plain, pod - plain) == (100, outage.POD_SECONDS)
+
+
+def test_confirmation_names_only_the_hosts_on_which_something_stops():
+    hosts = [host("cp1", "kube-apiserver", services=(KUBELET,)), host("idle1")]
+    text = outage.announcement(plan_for(cluster(*TWO, stopped(3), hosts=hosts)))
+    names = ["host1", "host2", "host3", "cp1", "kube-apiserver", "kubelet", "idle1"]
+    assert [name for name in names if name not in text] == ["idle1"]

@@ -1,0 +1,184 @@
+"""Replacing a member: the order of the steps, and the refusals that protect the quorum and the data."""
+
+from dataclasses import replace
+
+import pytest
+
+from requorum.errors import RequorumError
+from requorum.procedures.replace import replace_plan
+from requorum.procedures.without import refusal, without
+from requorum.verdict.decide import decide
+
+from .clusters import (
+    HAZARD,
+    POD,
+    UNKNOWN,
+    cluster,
+    damaged,
+    host,
+    serving,
+    steps,
+    stopped,
+    unreachable,
+    warnings,
+)
+from .evidence import GONE, alive, db, peers, url
+
+QUORUM = (serving(1), serving(2))
+SPARE = stopped(4, db=GONE, log=GONE, tail=GONE)
+WITH_LEARNER = peers(1, 2, 3, 4, learners=[4])
+STEPS = [
+    "lock m1 m2 m3",
+    "save snapshot",
+    "finish snapshot",
+    "fence m3",
+    "preflight m3",
+    "the operator's word",
+    "remove member",
+    "set aside m3",
+    "add learner",
+    "configure m3",
+    "start m3",
+    "promote",
+    "prove",
+    "unlock m1 m2 m3",
+]
+
+
+def plan_for(*members, hosts=(), **options):
+    surveyed = cluster(*members, hosts=hosts)
+    return replace_plan(surveyed, decide(surveyed), "m3", run="r1", tools="/opt", **options)
+
+
+def hashed(*digests, errors=("alarm:CORRUPT",)):
+    return [serving(n, live={"hash": digest, "errors": errors}) for n, digest in enumerate(digests, 1)]
+
+
+@pytest.mark.parametrize(
+    "third",
+    [
+        pytest.param(damaged(3), id="damaged WAL"),
+        pytest.param(stopped(3, log=GONE, tail=GONE), id="no WAL"),
+        pytest.param(stopped(3, db=GONE, tail=GONE), id="no db"),
+        pytest.param(stopped(3, db=db(90, faults=1), tail=GONE), id="damaged db"),
+    ],
+)
+def test_snapshot_and_confirmation_precede_any_change(third):
+    plan = plan_for(*QUORUM, third)
+    assert steps(plan) == STEPS
+    assert (plan.replaces, plan.replaced.name, plan.least_revision) == (3, "m3", 100)
+
+
+@pytest.mark.parametrize(
+    ("members", "code"),
+    [
+        ((stopped(1), stopped(2), stopped(3)), "members-unknown"),
+        ((serving(1, ()), serving(2, ()), damaged(3)), "members-unknown"),
+        ((serving(1, (), db=db(90, auth=True)), serving(2, ()), damaged(3)), "auth-enabled"),
+        ((serving(1), stopped(2), damaged(3)), "no-quorum"),
+        ((serving(1), serving(2, live={"learner": True}), damaged(3)), "no-quorum"),
+        ((serving(1, WITH_LEARNER), serving(2, WITH_LEARNER), damaged(3)), "learner-exists"),
+        ((*QUORUM, stopped(3, 5000)), "stopped-disk-ahead"),
+        ((*QUORUM, unreachable(3)), "target-unusable"),
+        ((*QUORUM, damaged(3, config=UNKNOWN)), "target-unusable"),
+        ((*QUORUM, damaged(3, place=UNKNOWN)), "target-unusable"),
+        ((*QUORUM, damaged(3, place={"obstacle": "read-only"})), "layout-obstacle"),
+        ((*QUORUM, damaged(3, place={"wal_fixed": True})), "layout-obstacle"),
+        ((*QUORUM, damaged(3, config={"hazards": (HAZARD,)})), "hazardous-setting"),
+    ],
+)
+def test_unsafe_replacement_is_refused(members, code):
+    with pytest.raises(RequorumError) as caught:
+        plan_for(*members)
+    assert (caught.value.code, caught.value.exit_code) == (code, 4)
+
+
+@pytest.mark.parametrize(
+    ("others", "on", "code", "exit_code"),
+    [
+        ((SPARE,), "", "usage", 2),
+        ((SPARE,), "host9", "usage", 2),
+        ((replace(SPARE, live=alive(4, leader=0, cluster=7)),), "host4", "member-running", 4),
+        ((unreachable(3), SPARE), "host4", "member-unreachable", 4),
+    ],
+)
+def test_move_to_another_host_is_refused(others, on, code, exit_code):
+    with pytest.raises(RequorumError) as caught:
+        plan_for(*QUORUM, *others, on=on)
+    assert (caught.value.code, caught.value.exit_code) == (code, exit_code)
+
+
+@pytest.mark.parametrize("old", [(), (unreachable(3),)], ids=["not surveyed", "unreachable"])
+def test_another_host_replaces_a_member_that_is_powered_off(old):
+    plan = plan_for(*QUORUM, *old, SPARE, on="host4", powered_off=["m3"])
+    assert steps(plan) == [step.replace("m3", "m4") for step in STEPS]
+    assert plan.replaces == 3
+    assert plan.initial_cluster == ",".join(f"m{n}={url(n)}" for n in (1, 2, 4))
+    assert ("initial-cluster-outdated", "m3") in warnings(plan)
+
+
+@pytest.mark.parametrize(
+    ("listed", "removed"),
+    [
+        pytest.param(peers(1, 2), 0, id="already removed"),
+        pytest.param(peers(1, 2, 3, learners=[3]), 3, id="its own learner"),
+        pytest.param((*peers(1, 2), replace(peers(3)[0], name="")), 3, id="added but never started"),
+    ],
+)
+def test_replacement_completes_a_partial_member_change(listed, removed):
+    plan = plan_for(serving(1, listed), serving(2, listed), damaged(3))
+    assert plan.replaces == removed
+    assert steps(plan) == [step for step in STEPS if removed or step != "remove member"]
+
+
+def test_member_list_comes_from_any_member_that_reports_it():
+    assert plan_for(serving(1, ()), serving(2), damaged(3)).replaces == 3
+
+
+def test_serving_member_is_replaced_if_a_majority_shows_it_corrupt():
+    assert plan_for(*hashed("a 90 0", "a 90 0", "b 90 0")).replaces == 3
+
+
+@pytest.mark.parametrize(
+    "members",
+    [
+        pytest.param(hashed("a 90 0", "a 90 0", "b 90 0", errors=()), id="no alarm"),
+        pytest.param(hashed("a 90 0", "b 90 0", "b 90 0"), id="in the majority"),
+        pytest.param(hashed("a 90 0", "b 90 0", "c 90 0"), id="no majority"),
+        pytest.param(hashed("a 90 0", "a 90 0", "b 95 0"), id="hashed at another revision"),
+    ],
+)
+def test_serving_member_is_kept_without_proof_of_corruption(members):
+    with pytest.raises(RequorumError) as caught:
+        plan_for(*members)
+    assert caught.value.code == "member-healthy"
+
+
+def test_reinstalled_kubeadm_host_is_only_removed():
+    pods = [serving(n, deployment=POD) for n in (1, 2)]
+    plan = plan_for(*pods, stopped(3, absent=True, db=GONE, log=GONE, tail=GONE), hosts=[host("host3")])
+    assert steps(plan) == [
+        "lock m1 m2",
+        "save snapshot",
+        "finish snapshot",
+        "the operator's word",
+        "remove member",
+        "prove",
+        "unlock m1 m2",
+    ]
+    assert (plan.replaces, warnings(plan)) == (3, [("member-removed-only", "m3")])
+
+
+def test_lost_kubeadm_member_is_not_removed_twice():
+    with pytest.raises(RequorumError) as caught:
+        plan_for(*(serving(n, peers(1, 2), deployment=POD) for n in (1, 2)), powered_off=["m3"])
+    assert (caught.value.code, caught.value.exit_code) == ("not-a-member", 4)
+
+
+def test_run_continues_without_the_new_host_only_after_promotion():
+    plan = plan_for(*QUORUM, damaged(3))
+    assert refusal(plan, ["host3"], moved=True, led=False)
+    assert not refusal(plan, ["host3"], moved=True, led=True)
+    rest = without(plan, {"host3": "no route"})
+    assert (rest.replaced.name, rest.replaced.role) == ("m3", "left out")
+    assert ("member-left-out", "m3") in warnings(rest)
