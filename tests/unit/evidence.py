@@ -262,3 +262,8 @@ def survey(*members: MemberEvidence, snapshots: Sequence[SnapshotEvidence] = (),
 def snapshot(index: int, of: tuple[Peer, ...] = ()) -> SnapshotEvidence:
     """A saved snapshot."""
     return SnapshotEvidence(path="/backup.db", host="", db=db(index, of=of, saved=True, path="/backup.db"))
+
+
+def finding_codes(verdict, subject=""):
+    """Return the codes of a verdict's findings, about one subject or all."""
+    return {finding.code for finding in verdict.findings if subject in ("", finding.subject)}

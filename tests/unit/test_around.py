@@ -11,6 +11,7 @@ from requorum.survey import codec, oldpaths
 from requorum.survey.around_values import Around, FoundFile, FoundFolder, FoundRun, HeldFile, Unread
 from requorum.survey.evidence import Comparison, Fork, LogEvidence, MemberEvidence, Stand, Survey, Unknown
 from requorum.verdict import around, values
+from requorum.verdict.basis import start_loss
 from requorum.verdict.decide import decide
 
 from . import evidence
@@ -103,7 +104,7 @@ def test_what_is_held_forbids_to_stop_anything(deleted: bool) -> None:
     """No recovery stops an etcd whose files its data dir has lost; where a quorum lives nothing is stopped anyhow."""
     held = (HeldFile(pid=7, fd=9, path="/srv/was/member/snap/db", deleted=deleted),)
     members = (with_around(1, gone=True, held=held), evidence.sound(2), evidence.sound(3))
-    assert "a running etcd holds files" in decide(evidence.survey(*members)).refusal
+    assert decide(evidence.survey(*members)).refusal_code == "open-files-displaced"
     (text,) = said(members[0], level="danger")
     assert ("/proc/7/fd/9" in text) == deleted
     assert ("files in /srv/was," in text) != deleted
@@ -318,8 +319,8 @@ def test_what_was_there_before_a_restore(restored_at: int, revision: int) -> Non
     verdict = decide(evidence.survey(*members))
     assert verdict.kind == "start as is"
     doubted = restored_at > 0 and revision > 100
-    assert ("loss cannot be known, because m1's /var/lib/m1.bak" in verdict.summary) == doubted, verdict.summary
-    assert ("no write lost;" in verdict.summary or verdict.summary.endswith("no write lost")) == (not doubted)
+    loss = start_loss(verdict.basis)
+    assert (loss.unknown_code, loss.proven_none) == (("data-before-restore", False) if doubted else ("", True))
 
 
 @pytest.mark.parametrize(("state", "typed"), [("stopped or running", "resume"), ("rolling back", "rollback")])
@@ -341,3 +342,40 @@ def test_an_old_copy_beside_a_cluster_that_was_rebuilt() -> None:
     before = replace(OLD, cluster_id=5, revision=31, consistent_index=30, last_index=900)
     assert said(with_around(folders=(replace(before, last_index=60),)), level="danger") == []
     assert said(with_around(folders=(before,)), level="danger"), "its log may go further than the data dir"
+
+
+def test_data_from_before_a_restore_without_flags() -> None:
+    """The restored db records localhost, so only the configuration shows that the leftover directory is this member's."""
+    local = replace(evidence.peers(9)[0], peer_urls=("http://localhost:2380",))
+    log = replace(evidence.log(9, 1, commit=1, sets=evidence.voters((0, (9,)))), restored_at=1, possible_writes=())
+    member = evidence.member(1, evidence.db(1, revision=50, of=(local,)), log, of=(1,))
+    before = replace(OLD, cluster_id=5, revision=60, consistent_index=50, urls=(evidence.url(1),))
+    verdict = decide(evidence.survey(replace(member, around=Around(folders=(before,)))))
+    assert start_loss(verdict.basis).unknown_code == "data-before-restore"
+
+
+@pytest.mark.parametrize(
+    ("last", "term", "same", "first", "lost"),
+    [
+        (130, 2, True, 1, 30),
+        (130, 2, False, 1, 129),
+        (95, 2, False, 1, 94),
+        (95, 2, True, 1, 0),
+        (98, 1, True, 1, 8),
+        (60, 2, False, 80, 0),
+    ],
+    ids=["goes further", "goes further, other records", "other records", "a plain copy", "other term", "long ago"],
+)
+def test_a_folder_on_another_timeline(last: int, term: int, same: bool, first: int, lost: int) -> None:
+    """A re-bootstrapped cluster reuses terms and indexes, so the folder's db decides from where its writes count."""
+    at = min(last, 95)
+    folder = replace(OLD, member_id=4, last_index=last, consistent_index=at, revision=at)
+    saved = replace(evidence.snapshot(at), path=folder.db, found=True, db=evidence.db(at, term=term))
+    members = [evidence.member(n, evidence.db(90), evidence.log(n, 100, first=first)) for n in (1, 2, 3)]
+    members[0] = replace(members[0], around=Around(folders=(folder,)))
+    stands = (Stand(member="m1", value="a"), Stand(member=saved.name, value="a" if same else "b"))
+    verdict = decide(
+        replace(evidence.survey(*members, snapshots=[saved]), compared=(Comparison.records(min(at, 90), stands),))
+    )
+    assert next(source for source in verdict.sources if source.id == "m2: db + own log").loss.at_most == lost
+    assert (verdict.start is None) == bool(lost)

@@ -4,12 +4,12 @@ import dataclasses
 
 import pytest
 
-from requorum.survey.evidence import Fork, LogEvidence, MergedLog, Piece, Run, Survey, Tail, Unknown
-from requorum.verdict.audit import audit_source, audit_start
+from requorum.survey.evidence import Comparison, Fork, LogEvidence, MergedLog, Piece, Run, Stand, Survey, Tail, Unknown
+from requorum.verdict.audit import audit_source, audit_start, missed
 from requorum.verdict.decide import decide
 from requorum.verdict.values import Loss, Source, StartAsIs
 
-from .evidence import db, log, lost, member, sound, survey, voters
+from .evidence import CLUSTER, db, log, lost, member, snapshot, sound, survey, voters
 
 NO_LOSS = Loss(at_most=0, exact=True, why=(), unproven="")
 
@@ -171,3 +171,59 @@ def test_a_leader_that_was_removed(ends: tuple[int, int, int], who: str) -> None
     evidence = survey(removed, *lossy)
     refusal = audit_source(evidence, claimed(evidence, "m2: db + own log"))
     assert "lacks 3 entries that m1" in refusal, "logs that end before their own commit have lost more than that"
+
+
+def lacking(evidence: Survey, cluster: int = CLUSTER) -> int:
+    """Return how many writes the second computation finds missing from the survey's snapshot."""
+    source = claimed(dataclasses.replace(evidence, compared=()), evidence.snapshots[0].name)
+    assert bool(audit_source(evidence, source, cluster)) == bool(missed(evidence, source, cluster))
+    return missed(evidence, source, cluster)
+
+
+@pytest.mark.parametrize(("revision", "writes"), [(60, 40), (95, 5), (100, 0), (350, 0)])
+def test_a_snapshot_lacks_what_the_dbs_and_wals_have_after_it(revision: int, writes: int) -> None:
+    evidence = survey(sound(1), sound(2, 98, at=80), lost(3), snapshots=[snapshot(revision)])
+    assert lacking(evidence) == writes
+    assert not any(audit_source(evidence, source, CLUSTER) for source in decide(evidence).sources)
+
+
+def test_a_snapshot_where_only_wals_are_left() -> None:
+    """Each of the 100 entries is a write, and revision 1 is the empty store."""
+    assert lacking(survey(member(1, db(90, faults=1), log(1, 100)), snapshots=[snapshot(61)])) == 40
+
+
+def test_a_snapshot_with_other_records_lacks_everything() -> None:
+    saved = snapshot(60)
+    differ = Comparison.records(60, (Stand(member="m1", value="a"), Stand(member=saved.name, value="b")))
+    assert lacking(dataclasses.replace(survey(sound(1), snapshots=[saved]), compared=(differ,))) == 99
+
+
+def test_a_snapshot_is_compared_with_its_own_cluster() -> None:
+    foreign = member(3, db(20), log(3, 900, cluster=0xBAD))
+    evidence = survey(sound(1), sound(2), foreign, snapshots=[snapshot(60)])
+    assert (lacking(evidence), lacking(evidence, 0xBAD)) == (40, 840)
+
+
+def removed_leader(commit: int, *others: int, hole: int = 0, snapshots=()) -> Survey:
+    """Return a survey with a removed leader, whose last 30 entries the first computation does not count."""
+    four = (1, 2, 3, 4)
+    sets = voters((0, four), (96, (2, 3, 4)))
+    leader = member(1, db(90), log(1, 130, commit=commit, sets=sets), of=four)
+    rest = [member(n, db(90), log(n, 100, commit=96, hole=hole, sets=sets), of=four) for n in others]
+    same = tuple(Stand(member=name, value="a") for name in ("m1", "m3", "m4", *(one.name for one in snapshots)))
+    return dataclasses.replace(survey(leader, *rest, snapshots=snapshots), compared=(Comparison.records(90, same),))
+
+
+def test_a_disagreement_about_a_snapshot_leaves_the_verdict_undecided() -> None:
+    """The snapshot is the best source, and its stated loss grows by what only the second computation found."""
+    saved = snapshot(101)
+    verdict = decide(removed_leader(96, 4, hole=92, snapshots=[saved]))
+    assert (verdict.rule, verdict.rule_code) == ("N", "rebuild-cross-check-failed")
+    assert (verdict.source.id, verdict.source.loss.at_most) == (saved.name, 29)
+
+
+def test_a_disagreement_about_a_start_leaves_the_verdict_undecided() -> None:
+    """Two of the three remaining voters could start, but the removed leader knows of later commits."""
+    verdict = decide(removed_leader(103, 3, 4))
+    assert (verdict.rule, verdict.rule_code, verdict.start) == ("M", "start-cross-check-failed", None)
+    assert verdict.sources[0].loss.unproven_code == "cross-check-disagrees"

@@ -1,114 +1,436 @@
-"""Every reason that the source builds has a code, and every code is documented."""
+"""Every code of a verdict is documented, and is produced by evidence that it describes."""
 
-import ast
-import re
 import typing
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
 
-import requorum
-from manual import codes as page
-from release import schemas
-from requorum import error_codes, warning_codes
-from requorum.survey import codes as survey_codes
-from requorum.verdict import codes as verdict_codes
+from requorum.deployments.config import Hazard, Setting
+from requorum.deployments.values import BY_HAND
+from requorum.survey.around_values import Around, FoundFile, FoundFolder, FoundRun, HeldFile, Unread, Written
+from requorum.survey.evidence import (
+    SHORT,
+    Certificate,
+    Comparison,
+    Footing,
+    Fork,
+    HostEvidence,
+    MergedLog,
+    Piece,
+    Run,
+    Stand,
+    Tail,
+    Unknown,
+)
+from requorum.survey.poweroff_values import PowerOff
+from requorum.verdict import codes, poweroff
+from requorum.verdict.decide import decide
+from requorum.verdict.rules import RULES
 
-SOURCE = Path(requorum.__file__).parent
-NEEDS = {
-    "Finding": "code",
-    "Unknown": "code",
-    "Refused": "code",
-    "Reason": "code",
-    "Comparison": "kind",
-    "LogEvidence": "refusal_codes",
+from .evidence import (
+    CLUSTER,
+    GONE,
+    THREE,
+    TOOLS,
+    alive,
+    db,
+    fault,
+    log,
+    lost,
+    member,
+    peers,
+    snapshot,
+    sound,
+    survey,
+    url,
+    voters,
+)
+
+DAY = 86400
+DENIED = Unknown(code="denied", unknown="Permission denied")
+OLD = FoundFolder(path="/srv/old", member_id=1, cluster_id=CLUSTER, last_term=2, last_index=50)
+HALF_DONE = FoundRun(run="R-1", path="/w/R-1", cluster="demo", state="stopped or running", holds=("old",))
+REFUTED = Footing(kind="refuted", index=0, why="no entry wrote it")
+ALTERED = Footing(kind="altered", index=100, why="no entry wrote one record")
+ONE = voters((0, (1,)))
+
+
+def changed(one, **parts):
+    """Return a member with fields replaced; a dict replaces fields of that part."""
+    new = {name: replace(getattr(one, name), **to) if isinstance(to, dict) else to for name, to in parts.items()}
+    return replace(one, **new)
+
+
+def beside(first, **fields):
+    """Return a survey of ``first`` and two sound members."""
+    return replace(survey(first, sound(2), sound(3)), **fields)
+
+
+def m1(**parts):
+    """Return a survey of three sound members, of which the first is changed."""
+    return beside(changed(sound(1), **parts))
+
+
+def around(**found):
+    return m1(around=Around(**found))
+
+
+def serving(number, **answer):
+    return replace(sound(number), live=replace(alive(number), members=peers(*THREE), applied_index=100, **answer))
+
+
+def live_with(third, **fields):
+    return replace(survey(serving(1), serving(2), third), **fields)
+
+
+def host(**fields):
+    return beside(
+        sound(1), hosts=(HostEvidence(name="host1", roles=(), **fields), HostEvidence(name="host2", roles=()))
+    )
+
+
+def certificate(**fields):
+    return m1(clock=100.0 * DAY, certificates=(Certificate(path="/tls/server.crt", **fields),))
+
+
+def setting(by):
+    return m1(config={"settings": (Setting(name="x", spelled="--x", where="/unit:1", by=by, known_in=("3.4",)),)})
+
+
+def saved(index, **fields):
+    one = snapshot(index)
+    return replace(one, db=replace(one.db, **fields))
+
+
+def compared(revision, **values):
+    stands = (
+        Stand(member=snapshot(1).name if name == "saved" else name, value=value) for name, value in values.items()
+    )
+    return (Comparison.records(revision, tuple(stands)),)
+
+
+def lagging(comparisons):
+    """Return a survey in which m3 shares no WAL entry with the others."""
+    ahead = [member(n, db(300), log(n, 310, first=200)) for n in (1, 2)]
+    return replace(survey(*ahead, sound(3)), untied=comparisons)
+
+
+def shut_down(*now, snapshots=()):
+    """Return a survey of members that have the shutdown record of three sound disks."""
+    disks = tuple(poweroff.disk_of(sound(n)) for n in THREE)
+    record = PowerOff(
+        cluster="demo",
+        cluster_id=CLUSTER,
+        run="R-0",
+        serial=1,
+        at="2026-01-01T00:00:00",
+        by="root@ops",
+        term=2,
+        index=100,
+        revision=90,
+        disks=disks,
+        snapshots=snapshots,
+    )
+    return survey(*(replace(one, power_off=record) for one in now))
+
+
+def forced(number):
+    sets = voters((0, THREE), (101, (number, 3)), (102, (number,)))
+    return member(
+        number, db(104, revision=100, of=peers(number)), log(number, 104, terms=[(1, 2), (103, 3)], sets=sets)
+    )
+
+
+def restored(number, last, revision):
+    return changed(member(number, db(last, revision=revision), log(number, last, commit=last)), log={"restored_at": 3})
+
+
+def repaired():
+    """Return a survey of one member whose WAL etcd's repair has cut before the end of its db."""
+    only = member(1, replace(db(100, revision=102), footing=ALTERED), log(1, 100, sets=ONE), of=(1,))
+    cut = FoundFile(path="/d/0.wal.broken", kind="cut-off log", inside=True)
+    return replace(survey(replace(only, around=Around(files=(cut,)))), merged=(replayed("", 0),))
+
+
+def replayed(base, start, *, proven=True):
+    tail = Tail(
+        from_index=start, to_index=100, to_term=2, revision=100, writes=(Run(first=start + 1, last=100),), doubts=()
+    )
+    pieces = (Piece(member="m1", first=start + 1, last=100, why="its term fits", proven=proven),)
+    return MergedLog(follows="m1", base=base, pieces=pieces, tail=tail)
+
+
+def learner_ahead():
+    sets = voters((0, (1,)), learners=(2,))
+    return survey(member(1, db(90), log(1, 100, sets=sets)), member(2, db(90), log(2, 101, commit=99, sets=sets)))
+
+
+def promoted_unawares():
+    """Return a survey in which only two members can start, and neither knows that it was promoted."""
+    sets = (*voters((0, (1,)), learners=(2, 3)), *voters((99, THREE)))
+    promoted = (member(n, db(90), log(n, 100, commit=98, sets=sets)) for n in (2, 3))
+    leader = member(1, db(90), log(1, 100, commit=100, hole=50, sets=sets))
+    return survey(leader, *(changed(one, config={"unsafe_no_fsync": True}) for one in promoted))
+
+
+REMOVED = voters((0, THREE), (96, (2, 3)))
+OTHER_TERM = [(1, 2), (81, 4)]
+MOVED = {"peer_urls": ("http://10.9.9.9:2380",)}
+
+# Each case lists codes that its verdict must have, as KIND:CODE. A code without a kind is a finding's.
+CASES = [
+    ("host-unreachable", host(unreachable="timed out")),
+    ("host-not-inspected", host(fault="systemctl failed")),
+    ("no-python", host(python=False)),
+    ("clock-skew", host(clock_ahead=3.0)),
+    ("known-etcd-bugs", beside(sound(1), etcd_version="3.5.1")),
+    ("minor-upgrade", m1(tools=replace(TOOLS, version="3.6.1"))),
+    ("refusal:version-mismatch", m1(tools=replace(TOOLS, version="3.4.1"))),
+    ("refusal:auth-enabled", survey(*(member(n, db(90, auth=True), log(n, 100)) for n in THREE))),
+    ("certificate-unreadable", certificate(fault="not PEM")),
+    ("certificate-expired", certificate(not_after=99.0 * DAY)),
+    ("certificate-not-yet-valid", certificate(not_before=101.0 * DAY, not_after=400.0 * DAY)),
+    ("certificate-expiring", certificate(not_after=110.0 * DAY)),
+    ("layout-obstacle left:read-only", m1(place={"obstacle": "read-only", "read_only": True})),
+    ("fenced", m1(deployment={"fenced_by": BY_HAND})),
+    ("start-blocked", m1(hindrance="its port is in use")),
+    ("process-holds-files", m1(process={"pids": (7,)})),
+    ("alarm-active", m1(db={"alarms": ("NOSPACE",)})),
+    ("wal-missing left:wal-unreadable", beside(member(1, db(90), GONE))),
+    ("wal-not-read", m1(log=DENIED, reachable=False)),
+    ("wal-damaged left:wal-damaged", beside(member(1, db(90), log(1, 100, hole=50)))),
+    ("wal-truncated", m1(log={"end": SHORT})),
+    ("db-missing left:db-unreadable", beside(member(1, GONE, log(1, 100)))),
+    ("db-not-read rule:disks-not-read", survey(member(1, DENIED, DENIED), lost(2), lost(3))),
+    ("db-damaged left:db-damaged", beside(member(1, db(90, faults=5), log(1, 100)))),
+    ("left:db-revision-gaps", beside(member(1, db(90, gaps=(Run(first=7, last=8),)), log(1, 100)))),
+    ("disk-io-errors", m1(db={"faults": (replace(fault("db"), kind="unreadable"),)})),
+    ("must-not-start left:wal-refused", m1(log={"refusals": ("a gap",), "refusal_codes": ("wal-gap",)})),
+    ("db-ahead-of-wal left:db-ahead-of-wal", m1(log={"refusals": ("behind",), "refusal_codes": ("db-ahead-of-wal",)})),
+    ("left:index-drift", beside(member(1, db(90, applied=85), log(1, 100)))),
+    ("left:index-mismatch", m1(db={"consistent_index": 9000, "footing": Footing(kind="moved", index=90)})),
+    (
+        "db-contradicted left:db-contradicted doubt:db-contradicted excluded:db-not-from-wal",
+        m1(db={"footing": REFUTED}),
+    ),
+    ("data-diverged left:data-diverged", beside(sound(1), compared=compared(90, m1="a", m2="b", m3="b"))),
+    ("doubt:data-diverged", replace(m1(db={"of_its_log": True}), compared=compared(90, m1="a", m2="b", m3="b"))),
+    ("rule:data-tie doubt:ambiguous", beside(sound(1), compared=compared(90, m1="a", m2="b"))),
+    ("data-not-compared", lagging((replace(compared(0, m3="a", m1="a")[0], kind="not-compared"),))),
+    ("writes-not-confirmed", lagging(compared(80, m3="a", m1="a"))),
+    ("rule:lagging-disk-diverged doubt:quorum-rolled-back", lagging(compared(90, m3="a", m1="b"))),
+    ("torn-tail", beside(member(1, db(90), log(1, 106, hole=103, commit=99)))),
+    (
+        "no-start:damaged-beyond-end",
+        survey(changed(sound(1), log={"unreadable": (Run(first=101, last=101),)}), sound(2), lost(3)),
+    ),
+    (
+        "divergent-timeline no-start:writes-elsewhere",
+        beside(forced(1), forks=(Fork(index=100, term=2, groups=(("m1",), ("m2", "m3"))),)),
+    ),
+    ("doubt:forced-member", survey(forced(1), lost(2), lost(3))),
+    (
+        "doubt:other-timeline-unreadable",
+        beside(
+            changed(forced(1), log={"end": "cut"}), forks=(Fork(index=100, term=2, groups=(("m1",), ("m2", "m3"))),)
+        ),
+    ),
+    (
+        "rule:timelines-diverge doubt:committed-on-other-timeline",
+        survey(
+            *(member(n, db(90, term=4), log(n, 100, terms=OTHER_TERM)) for n in (1, 3)),
+            member(2, db(150, term=3), log(2, 160, terms=[(1, 2), (81, 3)])),
+        ),
+    ),
+    (
+        "doubt:applied-beyond-wals",
+        beside(changed(member(1, db(120), GONE), db={"footing": Footing(kind="beyond", index=100)})),
+    ),
+    ("doubt:commit-beyond-wals no-start:commit-beyond-wals", beside(member(1, db(90), log(1, 100, commit=120)))),
+    ("doubt:db-beyond-wals", beside(member(1, db(200), GONE), compared=compared(90, m1="a", m2="b", m3="b"))),
+    ("wal-recreated excluded:re-bootstrapped", beside(changed(sound(1, 3, at=3), log={"blank": True}))),
+    ("wal-recreated excluded:rejoined", m1(log={"born_term": 2, "founders": THREE})),
+    ("excluded:restored doubt:restored-member-joined", beside(restored(1, 100, 190))),
+    ("rule:restored-on-one-member doubt:restored-alone", beside(restored(1, 3, 500))),
+    ("excluded:unsafe-no-fsync", m1(config={"unsafe_no_fsync": True})),
+    (
+        "disk-rolled-back excluded:contradicts-quorum doubt:too-few-wals no-start:unproven",
+        survey(sound(1), sound(2, 60, at=50), sound(3, 30, at=20)),
+    ),
+    ("same-disk left:not-counted", survey(*(replace(sound(n), disk=("boot:1:7",)) for n in (1, 2)), sound(3))),
+    ("copied-disk left:copied-disk excluded:copied-disk", m1(log={"member_id": 2})),
+    ("excluded:copy-ahead", survey(changed(sound(1), log={"member_id": 2}), sound(2, 95), sound(3))),
+    ("peer-url-changed", m1(config=MOVED)),
+    ("no-start:peer-urls-changed", survey(changed(sound(1), config=MOVED), sound(2), lost(3))),
+    ("member-removed", survey(sound(1, 95), *(member(n, db(90), log(n, 100, sets=REMOVED)) for n in (2, 3)))),
+    ("left:member-removed", survey(*(member(n, db(90), log(n, 100, commit=95, sets=REMOVED)) for n in THREE))),
+    ("learner no-start:learner-ahead", learner_ahead()),
+    ("other-cluster", m1(log={"cluster_id": 0xBAD, "restored_at": None})),
+    ("lone-member rule:lone-member", survey(member(1, db(9), log(1, 9, sets=ONE)), lost(2), lost(3))),
+    ("rule:clusters-equal", survey(sound(1), changed(sound(2), log={"cluster_id": 0xBAD}), lost(3))),
+    ("rule:minority-cluster-ahead", beside(member(1, db(900), log(1, 900, cluster=0xBAD)))),
+    ("rule:only-uncounted-disks doubt:not-counted", survey(member(1, db(90), log(1, 96, commit=96, sets=REMOVED)))),
+    (
+        "rule:db-other-incarnation doubt:db-other-incarnation",
+        survey(changed(sound(1), db={"footing": REFUTED}), sound(2), lost(3)),
+    ),
+    ("no-start:no-member-fit doubt:no-wal", survey(*(member(n, db(90), GONE) for n in THREE))),
+    ("no-start:no-quorum", survey(sound(1), lost(2), lost(3))),
+    ("no-start:no-voter-set doubt:no-voter-set", survey(changed(sound(1), log={"voter_sets": ()}, db={"peers": ()}))),
+    ("no-start:newest-wal-unfit", beside(member(1, db(90), log(1, 130, hole=40)))),
+    (
+        "doubt:merge-unproven",
+        replace(
+            survey(*(member(n, db(90), log(n, 100, hole=95)) for n in THREE)),
+            merged=(replayed("m1", 90, proven=False),),
+        ),
+    ),
+    ("db-ahead-of-repair doubt:db-ahead-of-repair doubt:db-altered rule:altered-db-ahead leftover-wal", repaired()),
+    ("commit-ahead doubt:commit-ahead", around(written=Written(member_id=1, index=101, where="its journal"))),
+    ("revision-ahead doubt:revision-ahead no-start:revision-ahead", beside(sound(1), seen_revision=101)),
+    ("snapshot-ahead doubt:snapshot-ahead no-start:snapshot-ahead", beside(sound(1), snapshots=(saved(101),))),
+    (
+        "snapshot-other-incarnation doubt:snapshot-other-incarnation rule:given-snapshot-unverified",
+        beside(sound(1), snapshots=(saved(350),), compared=compared(90, m1="a", saved="b")),
+    ),
+    ("snapshot-other-cluster", beside(sound(1), snapshots=(saved(60, peers=peers(7, 8, 9)),))),
+    ("snapshot-unreadable", beside(sound(1), snapshots=(replace(saved(60), db=DENIED),))),
+    ("snapshot-damaged", beside(sound(1), snapshots=(saved(60, faults=(fault("db"),)),))),
+    (
+        "snapshot-bad-checksum doubt:snapshot-bad-checksum",
+        beside(sound(1), snapshots=(saved(60, faults=(replace(fault("db"), kind="trailer"),)),)),
+    ),
+    ("snapshot-no-checksum doubt:snapshot-no-checksum", beside(sound(1), snapshots=(replace(saved(60), db=db(60)),))),
+    ("doubt:no-disk", survey(lost(1), snapshots=[saved(60)])),
+    (
+        "hazardous-setting refusal:hazardous-setting",
+        m1(
+            config={
+                "hazards": (
+                    Hazard(
+                        kind="force-new-cluster",
+                        setting="s",
+                        where="w",
+                        effect="e",
+                        remedy="r",
+                        level="danger",
+                        refuses=True,
+                    ),
+                )
+            }
+        ),
+    ),
+    ("unknown-flag refusal:unknown-flag", setting("flag")),
+    ("ignored-setting", setting("variable")),
+    ("unresolved-name", m1(unresolved=("gone.example",))),
+    ("quota-exceeded", m1(config={"quota": 20480})),
+    ("quota-nearly-full", m1(config={"quota": 20481})),
+    ("would-bootstrap", beside(changed(lost(1), place={"used": 0}))),
+    ("member-dir-renamed", m1(db={"path": "/var/lib/m1/member.old/snap/db"})),
+    (
+        "open-files-displaced refusal:open-files-displaced",
+        around(held=(HeldFile(pid=7, fd=9, path="/d/0.wal", deleted=True),)),
+    ),
+    ("run-unfinished", around(runs=(HALF_DONE,))),
+    ("run-keeps-data", around(runs=(replace(HALF_DONE, state="finished"),))),
+    ("rule:data-set-aside", survey(replace(member(1, db(90, faults=1), GONE), around=Around(runs=(HALF_DONE,))))),
+    ("data-moved rule:data-moved", survey(replace(lost(1), around=Around(folders=(replace(OLD, db="/srv/old/db"),))))),
+    ("leftover-directory", around(folders=(OLD,))),
+    ("leftover-ahead excluded:leftover-ahead", around(folders=(replace(OLD, last_index=101),))),
+    ("neighbor-cluster", around(folders=(replace(OLD, cluster_id=5, urls=("http://10.0.0.1:2382",)),))),
+    (
+        "doubt:data-before-restore",
+        survey(
+            replace(
+                restored(1, 9, 60), around=Around(folders=(replace(OLD, cluster_id=5, revision=80, urls=(url(1),)),))
+            ),
+            restored(2, 9, 60),
+        ),
+    ),
+    (
+        "leftover-received-db",
+        around(files=(FoundFile(path="/d/1.snap.db", kind="received db", inside=True, ids=(1,)),)),
+    ),
+    ("leftover-db", around(files=(FoundFile(path="/d/copy", kind="db", inside=True, note="it is damaged"),))),
+    ("foreign-files", around(files=(FoundFile(path="/d/notes", kind="foreign", inside=True),))),
+    (
+        "leftovers-not-read rule:leftovers-not-read",
+        survey(replace(lost(1), around=Around(unread=(Unread(path="/x", why="denied"),)))),
+    ),
+    ("server-log-not-read", around(written=Written(unread="journalctl failed"))),
+    ("v2-keys", around(v2_keys=1, v2_some=("/k",))),
+    ("shutdown-mismatch", shut_down(sound(1, 95), sound(2), sound(3))),
+    (
+        "disks-swapped",
+        shut_down(changed(sound(1), log={"member_id": 2}), changed(sound(2), log={"member_id": 1}), sound(3)),
+    ),
+    ("shutdown-covers-truncation", shut_down(changed(sound(1), log={"end": SHORT}), sound(2), sound(3))),
+    ("shutdown-snapshot", shut_down(sound(1), sound(2), sound(3), snapshots=("/backup.db",))),
+    ("false-quorum rule:disk-ahead-of-live", live_with(sound(3, 300))),
+    ("false-quorum rule:disk-may-be-ahead-of-live", live_with(member(3, db(300, faults=1), GONE))),
+    ("false-quorum rule:snapshot-ahead-of-live", live_with(serving(3), snapshots=(saved(350),))),
+    ("false-quorum rule:seen-revision-ahead-of-live", live_with(serving(3), seen_revision=101)),
+    ("live-data-differs rule:live-data-differs", live_with(serving(3, revision=50))),
+    ("live-data-differs rule:live-db-contradicts-wal", live_with(changed(serving(3), db={"footing": REFUTED}))),
+    (
+        "live-data-differs rule:two-clusters-running",
+        live_with(changed(serving(3, cluster_id=5), log={"cluster_id": 5})),
+    ),
+    ("no-start:no-electable-voter", promoted_unawares()),
+]
+TABLES = {
+    "": (codes.FindingCode, codes.FINDINGS),
+    "refusal:": (codes.RefusalCode, codes.REFUSALS),
+    "doubt:": (codes.DoubtCode, codes.DOUBTS),
+    "excluded:": (codes.ExcludedCode, codes.EXCLUSIONS),
+    "left:": (codes.LeftBehindCode, codes.LEFT_BEHIND),
+    "no-start:": (codes.NoStartCode, codes.NO_START),
 }
-"""The keyword without which each constructor would fall back to a default that says nothing."""
-PLACEHOLDERS = ("", "unspecified", "refused")
 
 
-def uncoded(source):
-    """Return the lines of ``source`` that build a reason without a code."""
-    lines = []
-    for node in ast.walk(ast.parse(source)):
-        if isinstance(node, ast.ClassDef) and "Refused" in map(ast.unparse, node.bases):
-            if not any(
-                isinstance(one, ast.AnnAssign | ast.Assign) and "default_code" in ast.unparse(one) for one in node.body
-            ):
-                lines.append(node.lineno)
-        elif isinstance(node, ast.Call) and _lacks_code(node):
-            lines.append(node.lineno)
-    return lines
+def codes_of(verdict):
+    """Return every code in a verdict, and check that each reason has one."""
+    left = verdict.start.left_behind if verdict.start else ()
+    witnesses = verdict.basis.witnesses if verdict.basis else ()
+    losses = [source.loss for source in verdict.sources]
+    reasons = [
+        ("rule:", verdict.rule_code, True),
+        ("no-start:", verdict.no_start_code, verdict.kind == "rebuild"),
+        ("refusal:", verdict.refusal_code, verdict.refusal),
+        ("refusal:", verdict.rebuild_refusal_code, verdict.rebuild_refusal),
+        *(("", one.code, True) for one in verdict.findings),
+        *(("left:", one.code, True) for one in left),
+        *(("excluded:", one.excluded_code, one.excluded) for one in witnesses),
+        *(("doubt:", one.unproven_code, one.unproven) for one in (*losses, verdict.basis) if one),
+        *(("doubt:", one.unknown_code, not one.known) for one in losses),
+        *(("doubt:", one.apart_code, one.apart) for one in (verdict.basis,) if one),
+    ]
+    assert [reason for reason in reasons if bool(reason[1]) != bool(reason[2])] == []
+    return {kind + code for kind, code, _ in reasons if code}
 
 
-def _lacks_code(call):
-    given = {keyword.arg: keyword.value for keyword in call.keywords}
-    if "warnings" in given and ast.unparse(given["warnings"]) != "()":
-        return True  # only requorum.reasons sets both fields
-    if "dangers" in given and "danger_findings" not in given:
-        return True
-    called = [call.func.body, call.func.orelse] if isinstance(call.func, ast.IfExp) else [call.func]
-    for name in {ast.unparse(one).rpartition(".")[2] for one in called} & NEEDS.keys():
-        code = given.get(NEEDS[name], call.args[0] if name == "Reason" and call.args else None)
-        if code is None or (isinstance(code, ast.Constant) and code.value in PLACEHOLDERS):
-            return True
-    return False
+@pytest.mark.parametrize(("expected", "evidence"), CASES, ids=[expected for expected, _ in CASES])
+def test_evidence_gives_its_codes(expected, evidence):
+    assert set(expected.split()) <= codes_of(decide(evidence))
 
 
-def test_the_source_builds_no_reason_without_a_code():
-    paths = [path for path in SOURCE.rglob("*.py") if path != SOURCE / "reasons.py"]
-    assert len(paths) > 100
-    assert [f"{path.relative_to(SOURCE)}:{line}" for path in paths for line in uncoded(path.read_text())] == []
+def test_sound_disks_give_no_other_code():
+    assert codes_of(decide(beside(sound(1)))) == {"rule:start-as-is"}
+    assert codes_of(decide(live_with(serving(3), seen_revision=100))) == {"rule:healthy"}
 
 
-@pytest.mark.parametrize(
-    "source",
-    [
-        "Finding(level='danger', subject='m1', text='x')",
-        "evidence.Unknown(unknown='x')",
-        "Unknown(code='unspecified', unknown='x')",
-        "raise Refused('x')",
-        "raise (Refused if begun else Lives)('x')",
-        "class Busy(Refused): pass",
-        "replace(plan, warnings=('x',))",
-        "replace(plan, dangers=('x',))",
-    ],
-)
-def test_a_missing_code_is_found(source):
-    assert uncoded(source) == [1]
+@pytest.mark.parametrize("kind", TABLES)
+def test_every_code_has_a_meaning(kind):
+    literal, meanings = TABLES[kind]
+    assert sorted(typing.get_args(literal)) == sorted(["", *meanings])
 
 
-@pytest.mark.parametrize(
-    ("literal", "table"),
-    [
-        (error_codes.ErrorCode, error_codes.ERRORS),
-        (warning_codes.WarningCode, warning_codes.WARNINGS),
-        (survey_codes.UnknownCode, survey_codes.UNKNOWN),
-        (survey_codes.LogRefusalCode, survey_codes.LOG_REFUSAL),
-        (survey_codes.ComparisonKind, survey_codes.COMPARISON),
-        (verdict_codes.FindingCode, verdict_codes.FINDINGS),
-    ],
-    ids=["errors", "warnings", "unknowns", "WAL refusals", "comparisons", "findings"],
-)
-def test_every_code_has_a_meaning(literal, table):
-    assert set(typing.get_args(literal)) - {""} == set(table)
-    assert all(re.fullmatch(r"[a-z0-9]+(-[a-z0-9]+)*", code) for code in table)
-
-
-def test_every_type_with_warnings_has_their_codes():
-    with_warnings = {name: fields for name, fields in schemas.today().items() if "warnings" in fields}
-    assert len(with_warnings) > 5
-    assert [name for name, fields in with_warnings.items() if "warning_reasons" not in fields] == []
-
-
-def test_the_page_lists_every_table():
-    listed = [table for _, _, table in page.SECTIONS]
-    for module in (error_codes, warning_codes, survey_codes, verdict_codes):
-        for name, table in vars(module).items():
-            if name.isupper() and isinstance(table, dict):
-                assert table in listed, f"add {name} to manual/codes.py"
-
-
-def test_the_page_is_current():
-    name, text = page.page()
-    assert (Path(__file__).parents[2] / "docs" / name).read_text() == text, "./dev docs"
+def test_every_code_of_the_verdict_has_a_case():
+    """Other packages build findings too, and test their own codes. The cross-check's code is in test_audit.py."""
+    package = Path(codes.__file__).parent
+    source = "".join(path.read_text() for path in package.glob("*.py") if path.stem not in ("codes", "refusals"))
+    used = {kind + code for kind, (_, table) in TABLES.items() for code in table if kind or f'"{code}"' in source}
+    tested = {code for expected, _ in CASES for code in expected.split()}
+    assert used - tested == {"doubt:cross-check-disagrees"}
+    assert tested - used <= {f"rule:{rule.code}" for rule in RULES}

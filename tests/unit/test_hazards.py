@@ -20,7 +20,7 @@ from requorum.survey.evidence import Binaries, MemberEvidence, Place, Survey
 from requorum.verdict import values
 from requorum.verdict.decide import decide
 
-from .evidence import TOOLS, alive, db, log, lost, member, sound, survey
+from .evidence import TOOLS, alive, db, finding_codes, log, lost, member, sound, survey
 from .test_units import Made, config, unit
 
 __all__ = ["unit"]
@@ -203,8 +203,8 @@ class TestVerdict:
         """It would not start; of a version that we do not know ourselves nothing is claimed."""
         of = [member(n, db(90, version=f"{version[:3]}.0"), log(n, 100)) for n in (1, 2, 3)]
         those = survey(*(running(having(member, flags=flags), version) for member in of))
-        assert bool(decide(those).refusal) is stops
-        assert ("does not know" in said(those, "m1")) is stops
+        assert decide(those).refusal_code == ("unknown-flag" if stops else "")
+        assert ("unknown-flag" in finding_codes(decide(those), "m1")) is stops
 
     def test_variables_that_the_program_does_not_know(self) -> None:
         """etcd passes over them: said, and no more."""
@@ -222,17 +222,16 @@ class TestVerdict:
         """etcd would take no write; its default is a quota, too."""
         big = dataclasses.replace(db(90), total_size=(2 << 30) + 4096)
         one = having(member(1, big, log(1, 100)), quota=quota)
-        told = said(survey(one, sound(2), sound(3)), "m1")
-        assert ("danger" in told) is bool(level)
-        assert ("NOSPACE" in told) is bool(level)
+        found = [(finding.code, finding.level) for finding in decide(survey(one, sound(2), sound(3))).findings]
+        assert found == ([("quota-exceeded", level)] if level else [])
         default = having(member(1, big, log(1, 100)), quota=settings.DEFAULT_QUOTA)
         assert "no quota-backend-bytes is set" in said(survey(default, sound(2), sound(3)), "m1")
 
     @pytest.mark.parametrize(
         ("state", "others", "told"),
         [
-            ("new", "m1=http://a:1", "danger: "),
-            ("new", "m1=http://a:1,m2=http://b:1", "warning: "),
+            ("new", "m1=http://a:1", "danger"),
+            ("new", "m1=http://a:1,m2=http://b:1", "warning"),
             ("existing", "", ""),
         ],
     )
@@ -243,10 +242,9 @@ class TestVerdict:
         empty = having(
             dataclasses.replace(one, place=dataclasses.replace(one.place, used=0)), state=state, initial_cluster=others
         )
-        text = said(survey(empty, sound(2), sound(3)), "m1")
-        assert ("founds a new cluster" in text) is bool(told)
-        assert told in text
-        assert "founds" not in said(survey(empty, lost(2), lost(3)), "m1")
+        found = decide(survey(empty, sound(2), sound(3))).findings
+        assert [finding.level for finding in found if finding.code == "would-bootstrap"] == ([told] if told else [])
+        assert "would-bootstrap" not in finding_codes(decide(survey(empty, lost(2), lost(3))))
 
     def test_names_that_do_not_resolve(self) -> None:
         """Refused where a member is reached by one; said where it is nobody's any more."""

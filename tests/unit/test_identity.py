@@ -12,7 +12,7 @@ from requorum.verdict import values
 from requorum.verdict.decide import decide
 from requorum.verdict.identity import identities
 
-from .evidence import CLUSTER, alive, db, log, member, peers, sound, survey
+from .evidence import CLUSTER, alive, db, finding_codes, log, member, peers, sound, survey
 
 KNOWN = peers(1, 2, 3)
 
@@ -42,7 +42,7 @@ def test_one_disk_named_twice_counts_once() -> None:
     assert verdict.basis is not None
     assert verdict.basis.read == 1
     assert verdict.kind == values.REBUILD
-    assert "1 of 3" in verdict.basis.unproven
+    assert verdict.basis.unproven_code == "too-few-wals"
 
 
 def test_a_disk_that_is_named_twice_is_no_missing_members() -> None:
@@ -60,7 +60,7 @@ def test_one_that_serves_from_anothers_disk() -> None:
     first = dataclasses.replace(copied(1, of=3), disk=third.disk, live=alive(3))
     verdict = decide(survey(first, dataclasses.replace(known(sound(2)), live=alive(2)), third))
     assert (verdict.rule, verdict.kind) == ("B", values.UNDECIDED)
-    assert "m1 serves from m3's disk, as m3" in verdict.summary
+    assert verdict.rule_code == "running-on-shared-disk"
 
 
 def test_one_etcd_that_is_named_twice() -> None:
@@ -68,7 +68,7 @@ def test_one_etcd_that_is_named_twice() -> None:
     third = dataclasses.replace(known(sound(3)), disk=("boot:1:7",), live=alive(3))
     again = dataclasses.replace(third, name="m3-again")
     verdict = decide(survey(*(dataclasses.replace(known(sound(n)), live=alive(n)) for n in (1, 2)), third, again))
-    assert "Stop" not in verdict.summary
+    assert "false-quorum" not in finding_codes(verdict)
     assert verdict.kind in (values.HEALTHY, values.REPLACE_MEMBERS)
 
 
@@ -77,7 +77,7 @@ def test_a_copied_disk_is_no_second_witness() -> None:
     verdict = decide(survey(copied(3, of=2), known(sound(2)), member(1, db(80, faults=1), Unknown(unknown="gone"))))
     assert verdict.basis is not None
     assert verdict.basis.read == 1
-    assert "copied, or cloned" in "".join(finding.text for finding in verdict.findings if finding.subject == "m3")
+    assert "copied-disk" in finding_codes(verdict, "m3")
 
 
 def test_a_copied_disk_is_never_started() -> None:
@@ -85,7 +85,7 @@ def test_a_copied_disk_is_never_started() -> None:
     verdict = decide(survey(known(sound(1)), known(sound(2)), copied(3, of=2)))
     assert verdict.start is not None
     assert verdict.start.members == ("m1", "m2")
-    assert "copied, or cloned" in verdict.start.left_behind[0].why
+    assert verdict.start.left_behind[0].code == "copied-disk"
 
 
 def test_a_copy_that_goes_beyond_the_original() -> None:
@@ -94,7 +94,7 @@ def test_a_copy_that_goes_beyond_the_original() -> None:
     assert verdict.basis is not None
     assert verdict.basis.read == 1
     assert verdict.kind == values.REBUILD
-    assert "went back in time" in "".join(finding.text for finding in verdict.findings if finding.subject == "m1")
+    assert "disk-rolled-back" in finding_codes(verdict, "m1")
 
 
 @pytest.mark.parametrize("further", [False, True])
@@ -136,7 +136,7 @@ def test_addresses_that_all_changed_need_a_rebuild() -> None:
     assert verdict.kind == values.REBUILD
     assert verdict.source is not None
     assert verdict.source.loss.proven_none
-    assert "addresses" in verdict.proof[0]
+    assert verdict.no_start_code == "peer-urls-changed"
 
 
 def test_one_changed_address_is_named_and_does_not_stop_a_start() -> None:
@@ -146,7 +146,7 @@ def test_one_changed_address_is_named_and_does_not_stop_a_start() -> None:
     last = dataclasses.replace(last, config=dataclasses.replace(last.config, peer_urls=("http://10.9.9.3:2380",)))
     verdict = decide(survey(known(sound(1)), known(sound(2)), last))
     assert verdict.kind == values.START_AS_IS
-    assert any("another peer URL" in finding.text for finding in verdict.findings if finding.subject == "m3")
+    assert "peer-url-changed" in finding_codes(verdict, "m3")
 
 
 def test_a_name_for_the_same_address_is_no_move() -> None:
@@ -171,7 +171,7 @@ def test_who_moved_does_not_start_first() -> None:
     assert (verdict.start.members, verdict.start.first) == (("m1", "m2", "m3"), ("m2", "m3"))
     ahead = decide(survey(moved, known(sound(2, 99)), known(sound(3, 97))))
     assert ahead.kind == values.REBUILD
-    assert "m1 holds the highest log" in ahead.proof[0]
+    assert ahead.no_start_code == "peer-urls-changed"
 
 
 def test_of_two_that_share_a_disk_it_is_the_one_whose_id_it_has() -> None:

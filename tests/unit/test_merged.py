@@ -9,6 +9,7 @@ from requorum.survey.compared import outvoted
 from requorum.survey.comparing import compare
 from requorum.survey.evidence import Comparison, DbEvidence, Footing, MergedLog, Piece, Run, Stand, Survey, Tail
 from requorum.survey.merged import Route, routes
+from requorum.verdict.basis import start_loss
 from requorum.verdict.decide import decide
 from tests.unit import evidence
 from tests.unit.evidence import db, log, member, survey, voters
@@ -146,7 +147,7 @@ def test_one_wrong_record_against_many_lost_ones(last: int, kind: str) -> None:
     assert verdict.kind == kind, verdict.summary
     if kind == "undecided":
         assert verdict.rule == "H"
-        assert "m1's db: the log says that it was altered (its revision 7" in verdict.summary
+        assert verdict.rule_code == "altered-db-ahead"
         assert {"m1: db + own log", "m1: log from its first entry"} <= {source.id for source in verdict.sources}
 
 
@@ -156,14 +157,14 @@ def test_members_that_made_something_else_of_the_same_log() -> None:
     damaged = differing("a", "b", "a")
     verdict = decide(damaged)
     assert verdict.kind == "start as is"
-    assert "no write lost;" in verdict.summary
+    assert start_loss(verdict.basis).proven_none
     own = [
         replace(member, db=replace(member.db, of_its_log=True)) if isinstance(member.db, DbEvidence) else member
         for member in damaged.members
     ]
     verdict = decide(replace(damaged, members=tuple(own)))
     assert verdict.kind == "start as is"
-    assert "loss cannot be known, because m2 made something else of the same log" in verdict.summary
+    assert start_loss(verdict.basis).unknown_code == "data-diverged"
     assert any("m2 made something else of the same log" in line for line in verdict.proof)
     assert not any(source.loss.known for source in verdict.sources)
 
@@ -189,7 +190,7 @@ def test_a_member_that_differs_is_outvoted() -> None:
     verdict = decide(differing("a", "b", "a"))
     assert verdict.start is not None
     assert verdict.start.members == ("m1", "m3")
-    assert any(finding.subject == "m2" and "outvoted" in finding.text for finding in verdict.findings)
+    assert "data-diverged" in evidence.finding_codes(verdict, "m2")
     assert verdict.differences
 
 
@@ -205,7 +206,7 @@ def test_a_tie_is_left_to_the_operator() -> None:
 def test_known_bad_versions_are_named() -> None:
     """By the verdict, too."""
     verdict = decide(replace(survey(evidence.sound(1)), etcd_version="3.5.1"))
-    assert any("has known faults" in finding.text for finding in verdict.findings)
+    assert "known-etcd-bugs" in evidence.finding_codes(verdict)
 
 
 def test_a_tie_that_a_log_settles() -> None:

@@ -5,9 +5,10 @@ import pytest
 
 from requorum.survey.evidence import MemberEvidence, Unknown
 from requorum.verdict import values
+from requorum.verdict.basis import start_loss
 from requorum.verdict.decide import decide
 
-from .evidence import db, log, member, survey
+from .evidence import db, finding_codes, log, member, survey
 
 GONE = Unknown(unknown="gone")
 
@@ -26,8 +27,8 @@ def test_nobody_else_has_what_was_torn() -> None:
     """The others start without it, and lose nothing."""
     verdict = decide(survey(torn(), follower(2), follower(3)))
     assert (verdict.kind, verdict.start and verdict.start.members) == (values.START_AS_IS, ("m2", "m3"))
-    assert "no write lost" in verdict.summary
-    assert "nobody was told" in "".join(finding.text for finding in verdict.findings if finding.subject == "m1")
+    assert start_loss(verdict.basis).proven_none
+    assert "torn-tail" in finding_codes(verdict, "m1")
 
 
 def test_what_another_log_lost_as_well() -> None:
@@ -35,16 +36,16 @@ def test_what_another_log_lost_as_well() -> None:
     members = (follower(1), torn(hole=101, last=101), member(3, db(90), log(3, 100, end="torn", commit=99)))
     verdict = decide(survey(*members))
     assert verdict.kind == values.REBUILD
-    assert "at most 1 write lost" in verdict.summary
+    assert verdict.source.loss.at_most == 1
 
 
 def test_what_two_logs_hold_and_neither_can_tell() -> None:
     """A bit is wrong in the last entry of both: a majority had it, and somebody was told."""
     members = (torn(hole=101, last=101), member(2, db(90), log(2, 101, hole=101, commit=99)), follower(3))
     verdict = decide(survey(*members))
-    assert "nobody was told" not in str(verdict.findings)
+    assert "torn-tail" not in finding_codes(verdict)
     assert verdict.kind == values.REBUILD
-    assert "at most 1 write lost" in verdict.summary
+    assert verdict.source.loss.at_most == 1
 
 
 @pytest.mark.parametrize(
@@ -62,7 +63,7 @@ def test_somebody_may_have_been_told(members: tuple[MemberEvidence, ...]) -> Non
     """Then it counts as before."""
     verdict = decide(survey(*members))
     assert verdict.kind != values.START_AS_IS
-    assert "nobody was told" not in str(verdict.findings)
+    assert "torn-tail" not in finding_codes(verdict)
 
 
 def test_a_whole_end_is_kept() -> None:

@@ -29,6 +29,7 @@ from requorum.survey.evidence import (
     Unknown,
 )
 from requorum.verdict import alone, values
+from requorum.verdict.basis import start_loss
 from requorum.verdict.decide import decide
 from requorum.verdict.membership import electorates
 from requorum.verdict.values import Loss, Source, Verdict
@@ -41,6 +42,7 @@ from .evidence import (
     alive,
     db,
     fault,
+    finding_codes,
     log,
     lost,
     member,
@@ -52,6 +54,8 @@ from .evidence import (
 )
 
 FOREIGN = 0xBAD
+ONLY_NOT_SEEN = "2 of 3 members serve and have a leader; m3 could not be looked at: nothing is said of it"
+"""The whole summary, so that any added advice fails the test."""
 
 
 def best(verdict: Verdict) -> Source:
@@ -64,11 +68,6 @@ def best(verdict: Verdict) -> Source:
 def named(verdict: Verdict, name: str) -> Source:
     """A source by its name."""
     return next(source for source in verdict.sources if source.id == name)
-
-
-def findings(verdict: Verdict, subject: str) -> str:
-    """What is said about a member."""
-    return "\n".join(finding.text for finding in verdict.findings if finding.subject == subject)
 
 
 def holed(number: int, *, hole: int = 50, last: int = 100, at: int = 90) -> MemberEvidence:
@@ -100,20 +99,20 @@ class TestStartAsIs:
         assert verdict.start is not None
         assert verdict.start.members == ("m1", "m3")
         assert [left.member for left in verdict.start.left_behind] == ["m2"]
-        assert "entry 50" in verdict.start.left_behind[0].why
+        assert (verdict.start.left_behind[0].code, verdict.start.left_behind[0].damaged) == ("wal-damaged", True)
 
     def test_majority_broken(self) -> None:
         """(a) Two of three that cannot start leave no majority, however whole the third."""
         verdict = decide(survey(sound(1), holed(2), holed(3)))
         assert best(verdict).loss.proven_none
-        assert "only 1 of 3 voters could start, 2 are needed" in verdict.proof[0]
+        assert verdict.no_start_code == "no-quorum"
 
     def test_four_members_need_three(self) -> None:
         """(a) Half of the voters is no majority."""
         four = (1, 2, 3, 4)
         verdict = decide(survey(sound(1, of=four), sound(2, of=four), lost(3, of=four), lost(4, of=four)))
         assert verdict.kind == values.REBUILD
-        assert "only 2 of 4" in verdict.proof[0]
+        assert verdict.no_start_code == "no-quorum"
 
     def test_learner_does_not_count(self) -> None:
         """(a) A learner's whole disk makes no majority."""
@@ -125,8 +124,8 @@ class TestStartAsIs:
         ]
         verdict = decide(survey(*those))
         assert verdict.kind == values.REBUILD
-        assert "only 1 of 2" in verdict.proof[0]
-        assert "its vote does not count" in findings(verdict, "m3")
+        assert verdict.no_start_code == "no-quorum"
+        assert "learner" in finding_codes(verdict, "m3")
 
     def test_voter_set_changes_in_the_tail(self) -> None:
         """(a) A change above the lowest known commit may or may not be in force: a majority of both sets is wanted."""
@@ -134,7 +133,7 @@ class TestStartAsIs:
         those = [member(n, db(90), log(n, 100, commit=94, sets=sets)) for n in (1, 2)]
         verdict = decide(survey(*those, lost(3)))
         assert verdict.kind == values.REBUILD
-        assert "only 2 of 5" in verdict.proof[0]
+        assert verdict.no_start_code == "no-quorum"
 
     def test_voter_set_that_is_behind_all_commits(self) -> None:
         """(a) A set that was replaced below the lowest known commit is not asked for."""
@@ -149,7 +148,7 @@ class TestStartAsIs:
         leader = member(1, db(90), log(1, 130, hole=40))
         verdict = decide(survey(leader, sound(2, 100), sound(3, 100)))
         assert verdict.kind == values.REBUILD
-        assert "m1 holds the highest log" in verdict.proof[0]
+        assert verdict.no_start_code == "newest-wal-unfit"
         assert best(verdict).id == "m1: db + own log"
         assert best(verdict).loss.at_most == 0
 
@@ -180,7 +179,7 @@ class TestStartAsIs:
         those = [member(n, db(90), log(n, 100, commit=commit, sets=sets)) for n in (1, 2)]
         verdict = decide(survey(*those, third))
         assert verdict.kind == values.REBUILD
-        assert "m3 holds the highest log" in verdict.proof[0]
+        assert verdict.no_start_code == "newest-wal-unfit"
 
     @pytest.mark.parametrize("what", ["commit", "consistent index"])
     def test_committed_beyond_every_log(self, what: str) -> None:
@@ -189,7 +188,7 @@ class TestStartAsIs:
         third = member(3, db(90), log(3, 98, hole=40, commit=120)) if what == "commit" else member(3, ahead, GONE)
         verdict = decide(survey(sound(1), sound(2), third))
         assert verdict.kind == values.REBUILD
-        assert "entry 120 was committed" in verdict.proof[0]
+        assert verdict.no_start_code == "commit-beyond-wals"
 
     @pytest.mark.parametrize("broken", [db(90, faults=1), db(90, gaps=(Run(first=7, last=8),))])
     def test_db_must_be_whole(self, broken: DbEvidence) -> None:
@@ -206,7 +205,7 @@ class TestStartAsIs:
         assert verdict.start is not None
         assert "m3" not in verdict.start.members
         assert any(
-            finding.level == "danger" and "swallow" in finding.text
+            finding.level == "danger" and finding.code == "db-ahead-of-wal"
             for finding in verdict.findings
             if finding.subject == "m3"
         )
@@ -217,14 +216,14 @@ class TestStartAsIs:
         verdict = decide(survey(*drifted))
         assert best(verdict).kind == values.OWN_LOG
         assert (best(verdict).from_index, best(verdict).to_index, best(verdict).revision) == (85, 100, 100)
-        assert "etcd#13766" in verdict.proof[0]
+        assert verdict.no_start_code == "no-member-fit"
         assert best(verdict).loss.proven_none
 
     def test_no_log_at_all(self) -> None:
         """Without a log nothing starts; the dbs are what is left, and nobody can say what came after them."""
         verdict = decide(survey(*(member(n, db(90 + n), GONE) for n in (1, 2, 3))))
         assert best(verdict).id == "m3: bare db"
-        assert "0 of 3 voters' logs" in best(verdict).loss.unproven
+        assert (best(verdict).loss.unproven_code, best(verdict).loss.unknown_code) == ("too-few-wals", "no-wal")
 
     def test_the_same_disk_twice_is_one_vote(self) -> None:
         """A copy of a member's disk beside the disk itself makes no majority."""
@@ -256,7 +255,7 @@ class TestMembership:
         assert verdict.cluster_id == CLUSTER
         assert verdict.start is not None
         assert verdict.start.members == ("m1", "m2")
-        assert "another cluster (id bad" in findings(verdict, "m3")
+        assert "other-cluster" in finding_codes(verdict, "m3")
         assert not any(source.member == "m3" for source in verdict.sources)
 
     def test_another_cluster_of_the_same_members_that_holds_more(self) -> None:
@@ -264,7 +263,7 @@ class TestMembership:
         before = member(3, db(900), log(3, 900, cluster=FOREIGN))
         verdict = decide(survey(sound(1), sound(2), before))
         assert (verdict.kind, verdict.rule) == (values.UNDECIDED, "A")
-        assert "m3's, of bad, holds revision 900, more than any" in verdict.summary
+        assert verdict.rule_code == "minority-cluster-ahead"
         assert {source.member for source in verdict.sources} == {"m1", "m2", "m3"}
         assert not any(source.loss.known for source in verdict.sources)
 
@@ -301,7 +300,7 @@ class TestMembership:
         assert not verdict.unsurveyed, "its disk was read"
         assert verdict.start is not None
         assert verdict.start.members == ("m2", "m3")
-        assert "was removed" in findings(verdict, "m1")
+        assert "member-removed" in finding_codes(verdict, "m1")
 
     def test_who_starts_does_not_know_yet_that_another_was_removed(self) -> None:
         """m1's removal is committed, and m4, which alone knows that, cannot start: m2 and m3 would need three of four."""
@@ -337,8 +336,8 @@ class TestMembership:
         verdict = decide(dataclasses.replace(survey(gone, those[0], forced, those[1]), forks=(fork,)))
         assert verdict.start is not None, verdict.summary
         assert verdict.start.members == ("m2", "m4")
-        assert "was removed" in findings(verdict, "m1")
-        assert "tells another history" in findings(verdict, "m3")
+        assert "member-removed" in finding_codes(verdict, "m1")
+        assert "divergent-timeline" in finding_codes(verdict, "m3")
 
     @pytest.mark.parametrize("whole", [True, False])
     def test_a_member_that_was_removed_as_another_was_forced(self, whole: bool) -> None:
@@ -365,7 +364,7 @@ class TestMembership:
         foreign = [member(n, db(90), log(n, 100, cluster=FOREIGN, sets=sets)) for n in (3, 4)]
         verdict = decide(survey(sound(1), sound(2), *foreign))
         assert verdict.kind == values.UNDECIDED
-        assert "different clusters" in verdict.summary
+        assert verdict.rule_code == "clusters-equal"
 
     def test_impostor(self) -> None:
         """A member that started empty, as a cluster of its own, does not count, not even against a single real one."""
@@ -375,7 +374,7 @@ class TestMembership:
         verdict = decide(survey(sound(1), *impostors))
         assert verdict.cluster_id == CLUSTER
         assert best(verdict).member == "m1"
-        assert "impostor" in findings(verdict, "m2")
+        assert "other-cluster" in finding_codes(verdict, "m2")
 
     def test_an_impostor_that_was_written_to(self) -> None:
         """Where nothing proves that the cluster's writes are all there, nobody says that no disk shows more."""
@@ -386,7 +385,7 @@ class TestMembership:
         assert "m3 is another cluster's, and holds what was written to it" in " ".join(best(verdict).loss.why)
         proven = decide(survey(sound(1), sound(2), impostor))
         assert proven.start is not None
-        assert "at most 3 writes lost" in proven.summary, "the cluster is young: who began it may not know of them"
+        assert start_loss(proven.basis).at_most == 3, "the cluster is young: who began it may not know of them"
         old = [member(n, db(90), dataclasses.replace(log(n, 100), restored_at=None)) for n in (1, 2)]
         assert decide(survey(*old, impostor)).sources[0].loss.proven_none, "it has long gone on without them"
 
@@ -396,24 +395,22 @@ class TestMembership:
         impostor = member(3, its_db, log(73, 40, cluster=FOREIGN, sets=voters((0, (73,))), near=38))
         verdict = decide(survey(sound(1), sound(2), impostor))
         assert verdict.start is not None
-        assert "start m1, m2; at most 3 writes lost" in verdict.summary
+        assert (verdict.start.members, start_loss(verdict.basis).at_most) == (("m1", "m2"), 3)
         assert "lost: m3 is another cluster's, and holds what was written to it" in " ".join(verdict.proof)
         assert verdict.sources[0].loss.at_most == 3
         before = member(3, its_db, log(73, 40, cluster=FOREIGN, sets=voters((0, (71, 72, 73)))))
-        assert "at most 40 writes lost" in decide(survey(sound(1), sound(2), before)).summary, (
-            "it was made anew beside it"
-        )
+        assert start_loss(decide(survey(sound(1), sound(2), before)).basis).at_most == 40, "it was made anew beside it"
         same = tuple(Stand(member=f"m{number}", value="a") for number in (1, 3))
         rebuilt = Comparison.records(its_db.revision, same)
         beside = dataclasses.replace(survey(sound(1), sound(2), before), compared=(rebuilt,))
-        assert "at most 10 writes lost" in decide(beside).summary, "it was rebuilt from its db, without its log's end"
+        assert start_loss(decide(beside).basis).at_most == 10, "it was rebuilt from its db, without its log's end"
 
     def test_only_an_impostor_is_left(self) -> None:
         """When the only log left is of a cluster of one, although three are expected, nothing is decided."""
         impostor = member(1, db(9), log(71, 9, cluster=FOREIGN, sets=voters((0, (71,)))))
         verdict = decide(survey(impostor, lost(2), lost(3)))
         assert verdict.kind == values.UNDECIDED
-        assert "cluster of one" in verdict.summary
+        assert verdict.rule_code == "lone-member"
 
     def test_removed_member(self) -> None:
         """The disk of a member that was removed does not count, however long its log."""
@@ -425,7 +422,7 @@ class TestMembership:
         lowest = [member(n, db(90), log(n, 100, commit=60, sets=sets)) for n in (1, 2)]
         gone = member(3, db(55), log(3, 55, commit=55, sets=sets))
         verdict = decide(survey(*lowest, gone))
-        assert "was removed" in findings(verdict, "m3")
+        assert "member-removed" in finding_codes(verdict, "m3")
         assert not any(source.member == "m3" for source in verdict.sources)
 
     def test_unsurveyed_voter(self) -> None:
@@ -519,7 +516,7 @@ class TestAlive:
         ]
         verdict = decide(survey(sound(1), *impostors))
         assert (verdict.rule, verdict.sources[0].member) == ("B", "m1")
-        assert "m2 and m3 serve another cluster" in verdict.summary
+        assert verdict.rule_code == "other-cluster-running"
         verdict = decide(survey(sound(1), sound(2), impostors[1]))
         assert verdict.rule == "B", "not 'start m1 and m2', while clients write to m3"
 
@@ -530,7 +527,7 @@ class TestAlive:
             3, db(9), log(73, 9, cluster=FOREIGN, sets=voters((0, (73,)))), live=alive(73, leader=73, cluster=FOREIGN)
         )
         verdict = decide(survey(*those, impostor))
-        assert (verdict.rule, "m3 serves another cluster" in verdict.summary) == ("C", True)
+        assert (verdict.rule, verdict.rule_code) == ("C", "two-clusters-running")
         assert "stop the etcd of m3 alone" in verdict.summary, "not all of them: a quorum serves"
 
     def test_a_sound_disk_beside_a_quorum(self) -> None:
@@ -538,10 +535,11 @@ class TestAlive:
         those = [dataclasses.replace(sound(n), live=alive(n)) for n in (1, 2)]
         verdict = decide(survey(*those, sound(3, 95)))
         assert "start the etcd of m3: its disk is sound" in verdict.summary
-        assert "replace" not in verdict.summary
+        assert verdict.startable == ("m3",)
         running = ProcessEvidence(pids=(7,), commands=(), ports=(), locked=True)
         verdict = decide(survey(*those, dataclasses.replace(sound(3, 95), process=running)))
         assert "the etcd of m3 runs and has no leader" in verdict.summary
+        assert verdict.startable == ()
 
     def test_a_removed_member_beside_a_quorum(self) -> None:
         """Nothing is to be done about it."""
@@ -597,7 +595,7 @@ class TestLoss:
         verdict = decide(survey(member(1, db(at, of=peers(1)), its_log, of=(1,))))
         loss = best(verdict).loss
         assert not loss.proven_none
-        assert "0 of 1 voters' logs were read to their end" in loss.unproven
+        assert loss.unproven_code == "too-few-wals"
         assert verdict.basis is not None
         assert not verdict.basis.witnesses[0].to_end
 
@@ -606,7 +604,7 @@ class TestLoss:
         those = [member(n, db(90), log(n, 98, commit=100, hole=50)) for n in (1, 2)]
         loss = best(decide(survey(*those, lost(3)))).loss
         assert not loss.known
-        assert "entry 100" in loss_text(loss)
+        assert loss.unknown_code == "commit-beyond-wals"
 
     def test_hole_filled_by_another_log(self) -> None:
         """Another member's whole log goes as far: rebuilt from that one, nothing is lost."""
@@ -627,7 +625,7 @@ class TestLoss:
         loss = best(decide(survey(sound(1), lost(2), lost(3)))).loss
         assert loss.at_most == 0
         assert not loss.proven_none
-        assert "1 of 3" in loss.unproven
+        assert loss.unproven_code == "too-few-wals"
         assert "(unproven)" in loss_text(loss)
 
     @pytest.mark.parametrize(("end", "proven"), [("clean", True), ("torn", True), ("cut", False), ("broken", False)])
@@ -640,7 +638,7 @@ class TestLoss:
         """A learner's log is no voter's: it does not help the proof."""
         sets = voters((0, (1, 2, 4)), learners=(3,))
         those = [member(1, db(90), log(1, 100, sets=sets)), member(3, db(90), log(3, 100, sets=sets))]
-        assert "1 of 3" in best(decide(survey(*those, lost(2), lost(4)))).loss.unproven
+        assert best(decide(survey(*those, lost(2), lost(4)))).loss.unproven_code == "too-few-wals"
 
     def test_an_even_number_of_voters(self) -> None:
         """What three of four had acknowledged is in one of any two logs, and what two had in either."""
@@ -668,7 +666,7 @@ class TestLoss:
         """A snapshot whose members are other peers is refused."""
         verdict = decide(survey(lost(1), lost(2), lost(3), snapshots=[snapshot(60, of=peers(7, 8, 9))]))
         assert verdict.kind == values.NOTHING
-        assert "refused: it was taken from other members" in findings(verdict, "/backup.db")
+        assert "snapshot-other-cluster" in finding_codes(verdict, "/backup.db")
 
     def test_nothing(self) -> None:
         """No disk and no snapshot: nothing to rebuild from."""
@@ -751,15 +749,15 @@ class TestRefusal:
     def test_users_in_force(self) -> None:
         """With users and roles in force nothing could be proven afterwards."""
         those = [member(n, db(90, auth=True), log(n, 100)) for n in (1, 2, 3)]
-        assert "users and roles" in decide(survey(*those)).refusal
+        assert decide(survey(*those)).refusal_code == "auth-enabled"
 
     def test_another_minor_version(self) -> None:
         """Data of another minor version than the etcd at hand is refused, unless a start as is makes etcd's own upgrade."""
         newer = [member(n, db(90, version="3.6.0"), log(n, 100)) for n in (1, 2, 3)]
-        assert "m1 (3.6.0)" in decide(survey(*newer)).refusal
+        assert decide(survey(*newer)).refusal_code == "version-mismatch"
         those = [member(n, db(90, version="3.4.0"), log(n, 100)) for n in (1, 2, 3)]
         assert decide(survey(*those)).refusal == ""
-        assert "m1 (3.4.0)" in decide(survey(*those)).rebuild_refusal
+        assert decide(survey(*those)).rebuild_refusal_code == "version-mismatch"
         assert decide(dataclasses.replace(survey(*those), etcd_version="")).refusal == ""
 
     def test_a_version_that_was_not_agreed_on_yet(self) -> None:
@@ -830,14 +828,16 @@ class TestAnotherLife:
         """Whoever names it means something by it: nobody starts the young cluster by himself."""
         verdict = decide(self.evidence(found=False))
         assert (verdict.rule, verdict.kind) == ("H", values.UNDECIDED)
-        assert "another life" in verdict.summary
+        assert verdict.rule_code == "given-snapshot-unverified"
         assert named(verdict, "snapshot /backup.db").last_resort
 
     def test_one_that_lies_about_moves_nothing(self) -> None:
         """A leftover of a cluster that was made anew years ago stops no start; it is told as a danger."""
         verdict = decide(self.evidence(found=True))
         assert verdict.kind == values.START_AS_IS
-        assert any("another life" in finding.text for finding in verdict.findings if finding.level == "danger")
+        assert any(
+            finding.code == "snapshot-other-incarnation" for finding in verdict.findings if finding.level == "danger"
+        )
 
 
 class TestNotSeen:
@@ -855,8 +855,7 @@ class TestNotSeen:
             third = dataclasses.replace(third, db=denied, log=denied)
         verdict = decide(survey(*serving, third))
         assert verdict.kind == values.REPLACE_MEMBERS
-        assert "replace m3" not in verdict.summary
-        assert "m3 could not be looked at" in verdict.summary
+        assert verdict.summary == ONLY_NOT_SEEN
 
 
 def test_a_leader_between_two_terms_is_deposed_by_right() -> None:
@@ -882,7 +881,7 @@ def test_a_disk_that_was_restored_beside_the_others_does_not_start() -> None:
     verdict = decide(survey(one, *others))
     assert verdict.start is not None
     assert verdict.start.members == ("m2", "m3")
-    assert "restored from a snapshot at entry 3" in findings(verdict, "m1")
+    assert "wal-recreated" in finding_codes(verdict, "m1")
     alone = decide(survey(one, others[0], lost(3)))
     assert alone.basis is not None
     assert alone.basis.read == 1  # it is no witness of what was acknowledged before
@@ -899,8 +898,7 @@ def test_a_disk_that_was_restored_beside_the_others_and_ran_with_them(revision: 
     verdict = decide(survey(one, *others))
     assert verdict.start is not None, verdict.summary
     assert verdict.start.members == ("m2", "m3")
-    assert "no write lost" not in verdict.summary
-    assert "m1 ran with the others on data that was put there, or restored from a snapshot" in verdict.summary
+    assert start_loss(verdict.basis).unknown_code == "restored-member-joined"
     assert not any(source.loss.known for source in verdict.sources)
 
 
@@ -916,7 +914,7 @@ def test_a_backup_that_was_restored_on_one_member_alone(joined: bool, reached: i
     assert (verdict.rule, verdict.kind) == ("H", values.UNDECIDED), verdict.summary
     assert {source.member for source in verdict.sources} == {"m1", "m2", "m3"}
     assert not any(source.loss.known for source in verdict.sources)
-    assert verdict.summary.startswith("m1: it was restored from a snapshot")
+    assert verdict.rule_code == "restored-on-one-member"
 
 
 def test_a_forced_cluster_of_one_beside_the_disks_of_three() -> None:
@@ -927,8 +925,7 @@ def test_a_forced_cluster_of_one_beside_the_disks_of_three() -> None:
     fork = Fork(index=100, term=2, groups=(("m1",), ("m2",)))
     verdict = decide(dataclasses.replace(survey(forced, sound(2), lost(3)), forks=(fork,)))
     assert (verdict.rule, verdict.kind) == ("B", values.UNDECIDED), verdict.summary
-    assert "as a cluster of 1" in verdict.summary
-    assert "replace" not in verdict.summary
+    assert verdict.rule_code == "live-cluster-forced"
 
 
 def test_a_history_that_goes_furthest_and_has_no_db_left() -> None:
@@ -979,13 +976,13 @@ def test_a_forced_cluster_of_one_whose_log_the_others_only_begin() -> None:
     assert not verdict.sources[0].loss.unproven, "both tell that they had nothing more"
     for others in ([beside[0], lost(3)], [lost(2), lost(3)]):
         verdict = decide(survey(alone, *others))
-        assert all("--force-new-cluster" in source.loss.unproven for source in verdict.sources)
-        assert not any("holds them all" in line for line in verdict.proof)
+        assert all(source.loss.unproven_code == "forced-member" for source in verdict.sources)
+        assert verdict.basis.unproven_code == "forced-member"
         live = dataclasses.replace(alive(1), raft_index=104, revision=100, members=peers(1))
         serving = dataclasses.replace(alone, live=live)
         verdict = decide(survey(serving, *others))
         assert (verdict.rule, verdict.kind) == ("B", values.UNDECIDED), verdict.summary
-        assert "was it forced?" in verdict.summary
+        assert verdict.rule_code == "live-cluster-forced"
 
 
 def test_a_cluster_of_one_whose_log_begins_when_it_was_alone() -> None:
@@ -995,12 +992,12 @@ def test_a_cluster_of_one_whose_log_begins_when_it_was_alone() -> None:
     verdict = decide(survey(alone, sound(2), lost(3)))
     mine = [source for source in verdict.sources if source.member == "m1"]
     assert mine
-    assert all("has been alone since before entry 200" in source.loss.unproven for source in mine)
+    assert all(source.loss.unproven_code == "forced-member" for source in mine)
     serving = dataclasses.replace(alive(1), raft_index=300, revision=290, members=peers(1))
     verdict = decide(survey(dataclasses.replace(alone, live=serving), sound(2), lost(3)))
     assert (verdict.rule, verdict.kind) == ("B", values.UNDECIDED), verdict.summary
     by_itself = decide(survey(alone))
-    assert not any("has been alone" in source.loss.unproven for source in by_itself.sources)
+    assert not any(source.loss.unproven_code == "forced-member" for source in by_itself.sources)
 
 
 def test_who_was_emptied_since_tells_nothing_of_what_was_thrown_away() -> None:
@@ -1012,7 +1009,7 @@ def test_who_was_emptied_since_tells_nothing_of_what_was_thrown_away() -> None:
     anew = dataclasses.replace(third, log=dataclasses.replace(third.log, born_term=2))
     assert not decide(survey(made_alone(1), second, third)).sources[0].loss.unproven
     doubted = decide(survey(made_alone(1), second, anew)).sources
-    assert all("--force-new-cluster" in source.loss.unproven for source in doubted)
+    assert all(source.loss.unproven_code == "forced-member" for source in doubted)
 
 
 def test_members_that_were_removed_one_by_one() -> None:
@@ -1020,7 +1017,7 @@ def test_members_that_were_removed_one_by_one() -> None:
     for sets in (voters((0, THREE), (90, (1, 2)), (102, (1,))), voters((0, THREE), (101, (1, 2)), (102, (1,)))):
         same_term = log(1, 104, sets=sets)
         verdict = decide(survey(member(1, db(104, of=peers(1)), same_term), sound(2), lost(3)))
-        assert not any("--force-new-cluster" in source.loss.unproven for source in verdict.sources)
+        assert not any(source.loss.unproven_code == "forced-member" for source in verdict.sources)
 
 
 @pytest.mark.parametrize("other", [4, 3])
@@ -1033,19 +1030,19 @@ def test_a_leader_that_nobody_can_have_voted_for(other: int) -> None:
     went = (53, deposed) if other == 3 else (100, elected)
     second = member(2, db(50, term=1), log(2, went[0], terms=went[1], commit=50))
     verdict = decide(survey(first, second, third))
-    doubted = any("cannot have voted" in finding.text for finding in verdict.findings)
+    doubted = "disk-rolled-back" in finding_codes(verdict)
     assert doubted == (other == 3)
     assert all(bool(source.loss.unproven) == (other == 3) for source in verdict.sources)
 
 
-@pytest.mark.parametrize(("last", "unproven"), [(60, "so does what is left on m1"), (100, "")])
-def test_one_that_was_restored_by_hand_beside_one_that_lags(last: int, unproven: str) -> None:
+@pytest.mark.parametrize(("last", "unproven"), [(60, True), (100, False)])
+def test_one_that_was_restored_by_hand_beside_one_that_lags(last: int, unproven: bool) -> None:
     """The restored disk lacks for sure what a majority held: whether the other one only lags cannot be told."""
     alone = voters((0, (71, 72, 73)))
     restored = member(1, db(9, revision=50), log(71, 9, cluster=FOREIGN, sets=alone), of=THREE)
     evidence = survey(restored, member(2, db(50), log(2, last, commit=50)), member(3, db(90), log(3, 100, commit=99)))
     verdict = decide(evidence)
-    assert unproven in str([finding.text for finding in verdict.findings])
+    assert ("disk-rolled-back" in finding_codes(verdict, "m2")) == unproven
     assert verdict.kind == ("rebuild" if unproven else "start as is")
     assert bool(verdict.sources[0].loss.unproven) == bool(unproven)
 
@@ -1064,10 +1061,10 @@ def test_a_log_that_etcd_has_cut_off_before_what_its_db_holds() -> None:
     only = dataclasses.replace(only, around=Around(files=(cut,)))
     verdict = decide(dataclasses.replace(survey(only), merged=(merged,)))
     assert verdict.kind == "undecided"
-    assert "leads to revision 102; what can be rebuilt without it ends at 100" in verdict.summary
+    assert verdict.rule_code == "altered-db-ahead"
     assert verdict.sources[0].loss.at_most == 2
-    assert "etcd has cut off the end of m1's log" in verdict.sources[0].loss.unproven
-    assert "any write that was acknowledged" not in str(verdict.proof)
+    assert verdict.sources[0].loss.unproven_code == "db-ahead-of-repair"
+    assert verdict.basis.unproven_code == "db-ahead-of-repair"
 
 
 def test_what_only_the_second_computation_finds_is_in_the_table() -> None:
@@ -1079,7 +1076,7 @@ def test_what_only_the_second_computation_finds_is_in_the_table() -> None:
     same = (Comparison.records(90, stands),)
     verdict = decide(dataclasses.replace(survey(gone, lost(2), lost(3), left), compared=same))
     assert verdict.kind == "undecided"
-    assert "lacks 3 entries that m1 still hold" in verdict.summary
+    assert (verdict.rule, verdict.rule_code) == ("N", "rebuild-cross-check-failed")
     assert next(source for source in verdict.sources if source.id == "m4: db + own log").loss.at_most == 3
     assert "m1" in [source.member for source in verdict.sources], "it is not counted, and can be chosen"
 
@@ -1093,7 +1090,7 @@ def test_disks_that_were_restored_from_a_later_state(revision: int, asks: bool) 
     others = [member(number, db(1, revision=revision, of=peers(7)), restored, of=THREE) for number in (2, 3)]
     verdict = decide(survey(sound(1), *others))
     assert (verdict.kind == "undecided") == asks
-    assert ("m2's, of bad, holds revision 120, more than any of them" in verdict.summary) == asks
+    assert (verdict.rule_code == "minority-cluster-ahead") == asks
     assert all(source.loss.unproven for source in verdict.sources)
     assert all(not source.loss.known for source in verdict.sources) == asks
     assert ({source.member for source in verdict.sources} >= {"m1", "m2"}) == asks
@@ -1116,7 +1113,7 @@ def test_what_only_a_learner_holds(last: int, end: str, kind: str) -> None:
     assert verdict.kind == kind, verdict.summary
     assert ("ends before them in what looks like a torn write" in str(verdict.proof)) == (end == "torn")
     if kind == "rebuild":
-        assert "m4, which cannot be elected, holds entries from 100 on" in str(verdict.proof)
+        assert verdict.no_start_code == "learner-ahead"
         assert verdict.sources[0].member == "m4"
         assert verdict.sources[0].loss.at_most == 0
 
@@ -1156,13 +1153,12 @@ def test_two_disks_that_were_emptied_and_went_on_as_a_quorum() -> None:
     verdict = decide(evidence)
     assert verdict.kind == "undecided"
     assert all(source.loss.unproven for source in verdict.sources), "whichever is chosen"
-    reason = next(source for source in verdict.sources if source.member == "m1").loss.unproven
-    assert reason.startswith(
-        "m2 knows entry 159 to be committed, so a majority held it, but m1 and m3 hold another history"
-    )
+    assert named(verdict, "m1: db + own log").loss.unproven_code == "committed-on-other-timeline"
     alone = log(2, 160, terms=[(1, 2), (81, 3)], commit=159, sets=voters((0, (1, 2, 3)), (82, (2,))))
     verdict = decide(survey(*others, member(2, db(150), alone)))
-    assert "hold another history" not in str(verdict.sources), "committed by itself alone"
+    assert "committed-on-other-timeline" not in {source.loss.unproven_code for source in verdict.sources}, (
+        "committed by itself alone"
+    )
 
 
 def test_a_db_of_a_later_term_than_the_only_log() -> None:
@@ -1171,7 +1167,7 @@ def test_a_db_of_a_later_term_than_the_only_log() -> None:
     second = member(2, db(2, term=2), GONE)
     verdict = decide(survey(first, second, lost(3)))
     assert (verdict.rule, verdict.kind) == ("H", values.UNDECIDED), verdict.summary
-    assert "m2: the db is of another life than the logs" in verdict.summary
+    assert verdict.rule_code == "db-other-incarnation"
     assert not next(source for source in verdict.sources if source.member == "m1").loss.known
 
 
@@ -1181,7 +1177,7 @@ def test_a_snapshot_that_is_ahead_of_what_serves() -> None:
     fresh = dataclasses.replace(fresh, live=dataclasses.replace(alive(1), revision=4, raft_index=4))
     verdict = decide(survey(fresh, snapshots=[snapshot(90, of=peers(1))]))
     assert (verdict.rule, verdict.kind) == ("B", values.UNDECIDED), verdict.summary
-    assert "holds revision 90, and m1, which serve, come to 4 only" in verdict.summary
+    assert verdict.rule_code == "snapshot-ahead-of-live"
     assert decide(survey(fresh, snapshots=[snapshot(4, of=peers(1))])).kind == values.HEALTHY
 
 
@@ -1192,7 +1188,7 @@ def test_an_unproven_promise_is_not_made_beside_a_db_that_does_not_count() -> No
     assert not any(source.loss.known for source in verdict.sources)
     beside = decide(survey(member(1, foreign, log(1, 100)), sound(2), lost(3)))
     assert (beside.rule, beside.kind) == ("H", values.UNDECIDED), beside.summary
-    assert "m1: the db is of another life than the logs" in beside.summary
+    assert beside.rule_code == "db-other-incarnation"
     assert {"m1: bare db", "m2: db + own log"} <= {source.id for source in beside.sources}
     two = decide(survey(member(1, foreign, log(1, 100)), sound(2), sound(3)))
     assert two.start is not None
@@ -1228,7 +1224,7 @@ def test_a_member_that_the_others_know_nothing_of(with_log: bool) -> None:
     verdict = decide(survey(*booted, joined))
     assert verdict.start is None, verdict.summary
     assert "m4" in [source.member for source in verdict.sources]
-    assert not [finding.text for finding in verdict.findings if finding.subject == "m4" and "removed" in finding.text]
+    assert "member-removed" not in finding_codes(verdict, "m4")
     assert not any(source.loss.proven_none for source in verdict.sources)
 
 
@@ -1240,7 +1236,7 @@ def test_a_learner_has_applied_what_the_others_wrote_over() -> None:
     learner = member(4, db(95, of=of), log(4, 75, commit=75, sets=sets, end="cut"))
     verdict = decide(survey(*back, lost(3), learner))
     assert verdict.kind == "undecided", verdict.summary
-    assert "the highest log is of a later term from entry 81 on: both were committed" in str(verdict.sources)
+    assert verdict.basis.unproven_code == "committed-on-other-timeline"
 
 
 def test_a_promoted_learner_does_not_know_it_yet() -> None:
@@ -1256,7 +1252,7 @@ def test_a_promoted_learner_does_not_know_it_yet() -> None:
     ]
     verdict = decide(survey(*those))
     assert verdict.kind == "rebuild", verdict.summary
-    assert "m4, which cannot be elected, holds entries from 100 on" in str(verdict.proof)
+    assert verdict.no_start_code == "learner-ahead"
     assert verdict.sources[0].member == "m4"
 
 
@@ -1268,8 +1264,7 @@ def test_settings_that_cannot_be_read_are_no_lost_disk() -> None:
     assert decide(survey(*three)).kind == "undecided"
     serving = [dataclasses.replace(sound(number), live=alive(number)) for number in (1, 2)]
     verdict = decide(survey(*serving, unseen))
-    assert "m3 could not be looked at" in verdict.summary
-    assert "replace" not in verdict.summary
+    assert verdict.summary == ONLY_NOT_SEEN
 
 
 @pytest.mark.parametrize(("behind", "proven"), [(None, True), (3, False), (500, True)])
@@ -1309,7 +1304,7 @@ def test_a_disk_that_was_restored_with_its_revision_raised_holds_no_more() -> No
     back = member(3, raised, dataclasses.replace(log(3, 3, commit=3), restored_at=3))
     verdict = decide(survey(sound(1, 200, at=190), sound(2, 200, at=190), back))
     assert verdict.kind == "start as is", verdict.summary
-    assert "no write lost" in verdict.summary
+    assert start_loss(verdict.basis).proven_none
 
 
 def _untied(held: str, its: str, revision: int) -> tuple[Comparison, ...]:
@@ -1327,8 +1322,8 @@ def test_a_disk_that_no_log_ties_to_the_others(held: str, its: str, rule: str) -
     untied = _untied(held, its, 80 if held == its else 91)
     verdict = decide(dataclasses.replace(survey(*ahead, behind), untied=untied))
     assert verdict.rule == rule, verdict.summary
-    assert ("they show no trace" in findings(verdict, "m3")) == (held == its)
-    assert "they show no trace" not in findings(verdict, "m1")
+    assert ("writes-not-confirmed" in finding_codes(verdict, "m3")) == (held == its)
+    assert "writes-not-confirmed" not in finding_codes(verdict, "m1")
 
 
 def test_a_disk_that_could_not_be_compared() -> None:
@@ -1337,8 +1332,8 @@ def test_a_disk_that_could_not_be_compared() -> None:
     same = tuple(Stand(member=name, value="the same") for name in ("m3", "m1"))
     untied = (Comparison(what=NOT_COMPARED, stands=same),)
     told = dataclasses.replace(survey(*serving, member(3, db(90), log(3, 100))), untied=untied)
-    assert "could not be compared" in findings(decide(told), "m3")
-    assert "they show no trace" not in findings(decide(told), "m3")
+    assert "data-not-compared" in finding_codes(decide(told), "m3")
+    assert "writes-not-confirmed" not in finding_codes(decide(told), "m3")
 
 
 def test_a_disk_of_the_cluster_before_a_restore() -> None:
@@ -1355,7 +1350,7 @@ def test_a_disk_of_the_cluster_before_a_restore() -> None:
     assert decide(survey(*serving, older)).rule == "E"
     verdict = decide(survey(*serving, newer))
     assert verdict.rule == "B", verdict.summary
-    assert "m3's disk holds at most" in verdict.summary
+    assert verdict.rule_code == "disk-ahead-of-live"
 
 
 def test_members_of_which_some_keep_no_configuration() -> None:
@@ -1364,7 +1359,7 @@ def test_members_of_which_some_keep_no_configuration() -> None:
     silent = dataclasses.replace(db(90), configuration=((), ()))
     verdict = decide(survey(member(1, told, log(1, 100)), *(member(n, silent, log(n, 100)) for n in (2, 3))))
     assert verdict.start is not None
-    assert "another than that of most members" not in findings(verdict, "m1")
+    assert "db-contradicted" not in finding_codes(verdict, "m1")
 
 
 @pytest.mark.parametrize(("revision", "rule"), [(80, "I"), (300, "H")])
@@ -1374,8 +1369,57 @@ def test_a_snapshot_whose_checksum_is_wrong(revision: int, rule: str) -> None:
     broken = dataclasses.replace(snapshot(revision), db=dataclasses.replace(db(revision, saved=True), faults=(seal,)))
     verdict = decide(survey(sound(1), sound(2), sound(3), snapshots=[broken]))
     assert verdict.rule == rule, verdict.summary
-    assert ("ahead of these disks" in verdict.summary) == (rule == "H")
+    assert (verdict.rule_code == "given-snapshot-unverified") == (rule == "H")
     bare = decide(survey(lost(1), lost(2), lost(3), snapshots=[broken]))
     assert [source.kind for source in bare.sources] == [values.SNAPSHOT]
     assert not bare.sources[0].loss.known
-    assert "ahead" not in bare.summary
+    assert bare.sources[0].loss.unknown_code == "snapshot-bad-checksum"
+
+
+@pytest.mark.parametrize(("altered", "code"), [(False, "snapshot-other-incarnation"), (True, "")])
+def test_an_older_snapshot_with_other_records(altered: bool, code: str) -> None:
+    """Its lower revision does not make it an earlier state of these disks, unless the db it differs from is the wrong one."""
+    its_db = dataclasses.replace(db(90), footing=Footing(kind="altered" if altered else "records", index=90))
+    saved = snapshot(60)
+    differ = Comparison.records(60, (Stand(member="m1", value="a"), Stand(member=saved.name, value="b")))
+    evidence = survey(member(1, its_db, log(1, 100)), lost(2), lost(3), snapshots=[saved])
+    assert named(decide(dataclasses.replace(evidence, compared=(differ,))), saved.name).loss.unknown_code == code
+
+
+def test_a_db_of_a_later_term_than_its_truncated_wal() -> None:
+    """The term makes the db look contradicted, but it has a write that the two others lack: they do not simply start."""
+    terms = [(1, 2), (95, 3)]
+    others = [member(n, db(90), log(n, 100, terms=terms)) for n in (1, 2)]
+    ahead = dataclasses.replace(db(101, term=3), footing=Footing(kind="beyond", index=93, extra=7))
+    verdict = decide(survey(*others, member(3, ahead, log(3, 93, refusals=("it would swallow writes",)))))
+    assert verdict.no_start_code == "commit-beyond-wals"
+    assert best(verdict).id == "m3: bare db"
+
+
+def test_two_leaders_of_one_term() -> None:
+    """m1's entries of term 3 begin where the others still have term 2. It was not deposed: its writes may be acknowledged."""
+    first = member(1, db(90), log(1, 96, terms=[(1, 2), (94, 3)], commit=93))
+    others = [member(n, db(90), log(n, 100, terms=[(1, 2), (98, 3)])) for n in (2, 3)]
+    verdict = decide(survey(first, *others))
+    assert verdict.start is None
+    assert "divergent-timeline" in finding_codes(verdict)
+    assert named(verdict, "m2: db + own log").loss.at_most == 3
+
+
+def test_snapshots_at_one_path_on_two_hosts() -> None:
+    """The older one does not hide that the other is ahead of the running cluster."""
+    saved = [dataclasses.replace(snapshot(at), host=host, found=True) for host, at in (("host1", 50), ("host2", 350))]
+    serving = [dataclasses.replace(sound(n), live=alive(n)) for n in THREE]
+    assert decide(survey(*serving, snapshots=saved)).rule_code == "snapshot-ahead-of-live"
+
+
+def test_a_restored_member_that_serves_with_slightly_other_data() -> None:
+    """A small difference at the same entry is a write in flight, unless that member was restored next to the others."""
+    serving = [
+        dataclasses.replace(
+            sound(n), live=dataclasses.replace(alive(n), applied_index=100, revision=100 + 5 * (n == 3))
+        )
+        for n in THREE
+    ]
+    assert decide(survey(*serving)).rule_code == "healthy"
+    assert decide(survey(*serving[:2], restored(serving[2], 3))).rule_code == "live-data-differs"

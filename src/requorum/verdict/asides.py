@@ -38,7 +38,8 @@ def beside(cluster: Electorate, last: int, survey: Survey) -> tuple[Aside, ...]:
     """The folders beside data dirs that hold most of this cluster's log beyond all that the disks show, and most of what others
     wrote over: moved there, and forgotten. What the member itself holds now does not matter: it may have been wiped and booted
     since."""
-    beyond, overwritten = [], []
+    beyond: list[Aside] = []
+    overwritten: list[Aside] = []
     for member in survey.members:
         for folder in member.around.folders if isinstance(member.around, Around) and cluster.cluster_id else ():
             if folder.cluster_id != cluster.cluster_id:

@@ -1,0 +1,114 @@
+"""One rule decides whether a stopped disk is ahead of the running cluster, for the verdict and for the procedures."""
+
+from dataclasses import replace
+
+import pytest
+
+from requorum.procedures import ahead
+from requorum.survey.evidence import Footing, Fork
+from requorum.verdict.decide import decide
+
+from .evidence import GONE, THREE, alive, db, log, lost, member, peers, sound, survey
+
+REFUTED = Footing(kind="refuted", index=0, why="no entry wrote it")
+
+
+def serving(number, *, last=100, terms=(), members=THREE, **answer):
+    """Return a member that serves revision 100 after entry 100."""
+    live = replace(alive(number), applied_index=100, members=peers(*members), **answer)
+    return member(number, db(90), log(number, last, terms=terms, commit=100), live=live)
+
+
+def running(stopped):
+    return replace(stopped, process=replace(stopped.process, pids=(7,)))
+
+
+def row(third, *others, **fields):
+    """Return the verdict's row, after checking that the procedures keep the disk exactly when the verdict does."""
+    evidence = replace(survey(*(others or (serving(1), serving(2))), third), **fields)
+    verdict = decide(evidence)
+    assert bool(ahead.why(evidence, third)) == (verdict.rule == "B")
+    assert not any(ahead.why(evidence, one) for one in evidence.members[:-1])
+    return verdict.rule_code
+
+
+NOT_AHEAD = {
+    "lags": sound(3, 80, at=70),
+    "level": member(3, db(100), log(3, 100, commit=100)),
+    "uncommitted tail": member(3, db(90), log(3, 150, commit=100)),
+    "empty": lost(3),
+    "lags and is damaged": member(3, db(70, faults=1), log(3, 80, hole=40)),
+    "wrong index that its records correct": member(3, db(9000, applied=90), log(3, 95)),
+    "earlier cluster with a lower revision": member(3, db(9000, revision=100), log(3, 9000, cluster=0xBAD)),
+    "runs and has advanced a little": running(member(3, db(105), log(3, 105, commit=100))),
+}
+AHEAD = {
+    "commit": member(3, db(90), log(3, 102, commit=101)),
+    "db without a WAL": member(3, db(117), GONE),
+    "runs without a leader": running(sound(3, 300)),
+}
+MAY_BE_AHEAD = {
+    "one revision": member(3, db(90, revision=101), GONE),
+    "one entry": member(3, db(101, revision=90), GONE),
+    "commit beyond its own WAL": member(3, db(90), log(3, 95, commit=120)),
+    "damaged db": member(3, db(90, revision=300, faults=1), GONE),
+    "refuted db": member(3, replace(db(90, revision=300), footing=REFUTED), log(3, 90)),
+    "db of other members next to this WAL": member(3, db(90, revision=300, of=peers(7, 8, 9)), log(3, 90)),
+    "other cluster": member(3, db(90), log(3, 101, cluster=0xBAD)),
+    "other cluster without a WAL": member(3, db(5, revision=101, of=peers(7, 8, 9)), GONE),
+    "unknown cluster": member(3, db(5, revision=90), log(3, 50, cluster=0)),
+}
+
+
+@pytest.mark.parametrize("case", NOT_AHEAD)
+def test_a_disk_that_is_not_ahead(case):
+    assert row(NOT_AHEAD[case]) == "quorum-running"
+
+
+@pytest.mark.parametrize("case", AHEAD)
+def test_a_disk_that_is_ahead(case):
+    assert row(AHEAD[case]) == "disk-ahead-of-live"
+
+
+@pytest.mark.parametrize("case", MAY_BE_AHEAD)
+def test_a_disk_that_may_be_ahead(case):
+    assert row(MAY_BE_AHEAD[case]) == "disk-may-be-ahead-of-live"
+
+
+@pytest.mark.parametrize(("commit", "expected"), [(94, "quorum-running"), (95, "disk-ahead-of-live")])
+def test_entries_that_the_running_members_have_overwritten(commit, expected):
+    """The disk seems to lag. That is harmless only if those entries were never committed."""
+    others = [serving(n, terms=[(1, 2), (95, 3)]) for n in (1, 2)]
+    assert row(member(3, db(90), log(3, 97, commit=commit)), *others) == expected
+
+
+def test_a_leader_that_has_just_crashed():
+    """A follower has its last entries and has not heard that they were committed."""
+    leader = member(3, db(103), log(3, 103, commit=103))
+    assert row(leader, serving(1, last=103), serving(2)) == "quorum-running"
+    assert row(leader, serving(1, last=102), serving(2)) == "disk-ahead-of-live"
+    assert row(member(3, db(103), GONE), serving(1, last=103), serving(2)) == "disk-may-be-ahead-of-live"
+    forks = (Fork(index=102, term=2, groups=(("m1",), ("m3",))),)
+    assert row(leader, serving(1, last=103), serving(2), forks=forks) == "disk-ahead-of-live"
+
+
+@pytest.mark.parametrize(("members", "expected"), [((1, 2), "quorum-running"), ((1,), "live-cluster-forced")])
+def test_a_member_that_the_running_cluster_does_not_know(members, expected):
+    """With a majority of its voters still there, it was removed properly."""
+    assert row(sound(3, 95), *(serving(n, members=members) for n in members)) == expected
+
+
+@pytest.mark.parametrize(("commit", "expected"), [(95, "quorum-running"), (96, "disk-ahead-of-live")])
+def test_committed_writes_after_the_point_of_a_restore(commit, expected):
+    """The cluster was restored at revision 95 and has gone on. The old disk's db is behind that, but its WAL may not be."""
+    began = [replace(log(n, 53, cluster=0xBAD, near=4), restored_at=3) for n in (1, 2)]
+    others = [
+        member(n, db(53, revision=145), its_log, live=replace(alive(n, cluster=0xBAD), revision=145, raft_index=53))
+        for n, its_log in enumerate(began, 1)
+    ]
+    assert row(member(3, db(90), log(3, 100, commit=commit)), *others) == expected
+
+
+def test_nothing_is_ahead_while_nothing_serves():
+    evidence = survey(sound(1), sound(2), sound(3, 300))
+    assert ahead.why(evidence, evidence.members[2]) == ""
