@@ -25,7 +25,7 @@ def checked(found: Checked, *, wide: bool) -> None:
         out.print(f"check --ready was last done on {when}: {READY[report.ready_state]}")
     else:
         out.print("check --ready was never done on this machine")
-    told = report.summary in {f"{finding.subject}: {finding.text}" for finding in report.findings}
+    told = report.state != "ok"  # then the summary is the worst finding, which is printed above
     out.print(screen.styled((report.state, _COLOURS[report.state]), "" if told else f": {report.summary}"))
 
 

@@ -5,6 +5,7 @@ import shlex
 from requorum import errors
 from requorum.cli import options, render, render_power, screen
 from requorum.procedures.make import FULL
+from requorum.reasons import reasons_of
 from requorum.reports.plan import Planned
 from requorum.reports.runs import Recovery
 from requorum.run import runbook
@@ -50,9 +51,10 @@ def recovery(done: Recovery, output: str) -> int:
 def _recovery(done: Recovery, *, wide: bool) -> None:
     out = screen.console()
     render.proof(done.proof, wide=wide)
-    for warning in done.warnings:
-        if warning not in done.proof.warnings:
-            out.print(f"warning: {warning}")
+    shown = reasons_of(done.proof)
+    for reason in reasons_of(done):
+        if reason not in shown:
+            out.print(f"warning: {reason.text}")
     replaced = done.verdict == "replace member"
     if done.snapshot is not None:
         when = "from before" if replaced else "of this state"

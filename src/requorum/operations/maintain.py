@@ -26,7 +26,7 @@ from requorum.procedures import make, shutdown
 from requorum.procedures.values import PlanMember
 from requorum.proof import alarms, prove
 from requorum.proof.prove import Asked, Proof
-from requorum.reasons import Reason, reasons_of, with_warnings
+from requorum.reasons import Reason, add_warnings, reasons_of, with_warnings
 from requorum.reports.power import DbSize, Maintenance, Measured
 from requorum.reports.survey import SurveyAndVerdict
 from requorum.run import earlier, lock, room
@@ -79,20 +79,17 @@ def maintain(
             at_once(lambda member: _out_of_the_loop(world, member, stack), looping)
             judged = surveys.judged(surveys.survey_hosts(world, in_full=False))
         asked, proof = _well(world, judged)
-        found = with_warnings(
-            Maintenance(
-                cluster=cluster,
-                dbs=tuple(at_once(_size, asked)),
-                usage=_usage(asked),
-                alarms=proof.alarms,
-                alarms_left=proof.alarms,
-            ),
-            (
-                *[Reason(code="probe-kills-etcd", text=PROBE.format(", ".join(member.host for member in looping)))]
-                * bool(looping),
-                *_learners(survey),
-            ),
+        found = Maintenance(
+            cluster=cluster,
+            dbs=tuple(at_once(_size, asked)),
+            usage=_usage(asked),
+            alarms=proof.alarms,
+            alarms_left=proof.alarms,
         )
+        if looping:
+            text = PROBE.format(", ".join(member.host for member in looping))
+            found = add_warnings(found, Reason(code="probe-kills-etcd", text=text))
+        found = add_warnings(found, *_learners(survey))
         show(found)
         if dry_run:
             return found
@@ -254,14 +251,9 @@ def _make_room(
     if fits and prove.compare(asked).alarms == (alarms.NOSPACE,):  # etcdctl disarms all that stand
         room.disarm(asked[0])
     after = prove.compare(asked)
-    warnings = [
-        *reasons_of(found),
-        *(
-            []
-            if snapshot
-            else [Reason(code="snapshot-not-saved", text="no snapshot was saved first: no host has room for one")]
-        ),
-    ]
+    warnings = [*reasons_of(found)]
+    if not snapshot:
+        warnings.append(Reason(code="snapshot-not-saved", text="no snapshot was saved first: no host has room for one"))
     warnings += [
         Reason(
             code="quota-nearly-full",
@@ -273,20 +265,9 @@ def _make_room(
         for db in dbs
         if 0 < room.FULL * db.quota <= db.size
     ]
-    warnings += (
-        [Reason(code="alarm-active", text=f"etcd still refuses every write: {', '.join(after.alarms)}")]
-        if after.alarms
-        else []
-    )
-    return with_warnings(
-        replace(
-            found,
-            snapshot=snapshot,
-            done=tuple(done),
-            alarms_left=after.alarms,
-        ),
-        warnings,
-    )
+    if after.alarms:
+        warnings.append(Reason(code="alarm-active", text=f"etcd still refuses every write: {', '.join(after.alarms)}"))
+    return with_warnings(replace(found, snapshot=snapshot, done=tuple(done), alarms_left=after.alarms), warnings)
 
 
 def _snapshot(asked: Sequence[Asked], members: Sequence[PlanMember], found: Maintenance) -> str:

@@ -333,26 +333,17 @@ def _report(journal: Journal, proof: Proof) -> Recovery:
             or (member.role == "leave fenced" and (not member.rejoins or member.name in failed))
         ),
     )
-    return with_warnings(
-        report,
-        (
-            *reasons_of(plan),
-            *_given_up(journal),
-            *reasons_of(proof),
-            *([Reason(code="alarm-active", text=proof.refuses_writes)] if proof.refuses_writes else []),
-            *not_ready(journal),
-            *pin_images.warnings(journal),
-            *(
-                [Reason(code="snapshot-not-saved", text=f"this state was not saved as a snapshot: {saved.failed}")]
-                if saved and saved.failed
-                else []
-            ),
-            *(
-                Reason(code="member-not-rejoined", subject=name, text=f"{name} was to join anew, and did not: {why}")
-                for name, why in failed.items()
-            ),
-        ),
-    )
+    warnings = [*reasons_of(plan), *_given_up(journal), *reasons_of(proof)]
+    if proof.refuses_writes:
+        warnings.append(Reason(code="alarm-active", text=proof.refuses_writes))
+    warnings += [*service_warnings(journal), *pin_images.warnings(journal)]
+    if saved and saved.failed:
+        text = f"this state was not saved as a snapshot: {saved.failed}"
+        warnings.append(Reason(code="snapshot-not-saved", text=text))
+    for name, why in failed.items():
+        text = f"{name} was to join anew, and did not: {why}"
+        warnings.append(Reason(code="member-not-rejoined", subject=name, text=text))
+    return with_warnings(report, warnings)
 
 
 def _given_up(journal: Journal) -> list[Reason]:
@@ -364,7 +355,12 @@ def _given_up(journal: Journal) -> list[Reason]:
     ]
 
 
-def not_ready(journal: Journal) -> list[Reason]:
+def not_ready(journal: Journal) -> list[str]:
+    """Return the text of :func:`service_warnings`."""
+    return [reason.text for reason in service_warnings(journal)]
+
+
+def service_warnings(journal: Journal) -> list[Reason]:
     """The API servers that came back, but do not serve, and what another run keeps stopped."""
     out: list[Reason] = []
     for host in journal.plan.hosts:

@@ -122,17 +122,14 @@ def _plan(
         for name, why in silent.items()
     ]
     against += procedure.objections(survey, verdict, off)
-    against += checks.of_workers(at, wanted, back_by) if math.isinf(within) else ()
+    against += checks.check_workers(at, wanted, back_by) if math.isinf(within) else ()
     try:
         more, pointed_out, kubernetes = in_time(
-            lambda: checks.of_cluster(world, survey, wanted, back_by), CHECKS * within
+            lambda: checks.check_cluster(world, survey, wanted, back_by), CHECKS * within
         )
     except (RequorumError, OSError) as err:
-        more, pointed_out, kubernetes = (
-            [Reason(code="checks-incomplete", text=f"not everything was checked: {err}")],
-            [],
-            False,
-        )
+        more = [Reason(code="checks-incomplete", text=f"not everything was checked: {err}")]
+        pointed_out, kubernetes = [], False
     cordon = kubernetes and (bool(wanted.drain) or not wanted.suspend)
     wanted = replace(wanted, cordon=cordon, drain=wanted.drain * cordon)
     made = procedure.shutdown_plan(survey, verdict, wanted, [*against, *more], run=run, tools=tools, ran=before.ran)

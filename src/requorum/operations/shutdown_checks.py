@@ -58,7 +58,12 @@ def other_clusters(world: World, survey: Survey, seconds: float) -> dict[str, li
     }
 
 
-def of_workers(at: Where, wanted: Power, back_by: datetime.date | None) -> list[Reason]:
+def of_workers(at: Where, wanted: Power, back_by: datetime.date | None) -> list[str]:
+    """Return the text of :func:`check_workers`."""
+    return [reason.text for reason in check_workers(at, wanted, back_by)]
+
+
+def check_workers(at: Where, wanted: Power, back_by: datetime.date | None) -> list[Reason]:
     """What speaks against it there, if they are to go off or a day is named: a kubelet cannot renew a certificate
     that has ended."""
     if not wanted.workers or not (wanted.poweroff or back_by):
@@ -81,6 +86,14 @@ def _end_of(day: datetime.date) -> float:
 
 
 def of_cluster(
+    world: World, survey: Survey, wanted: Power, back_by: datetime.date | None
+) -> tuple[list[str], list[str], bool]:
+    """Return the result of :func:`check_cluster` as text."""
+    against, pointed_out, kubernetes = check_cluster(world, survey, wanted, back_by)
+    return [reason.text for reason in against], [reason.text for reason in pointed_out], kubernetes
+
+
+def check_cluster(
     world: World, survey: Survey, wanted: Power, back_by: datetime.date | None
 ) -> tuple[list[Reason], list[Reason], bool]:
     """What speaks against a shutdown, what is only pointed out, and whether Kubernetes can be told."""

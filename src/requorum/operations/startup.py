@@ -346,7 +346,7 @@ def _report(journal: Journal, notes: Sequence[str]) -> Startup:
         (
             *reasons_of(plan),
             *(reason for one in said for reason in reasons_of(one)),
-            *recover.not_ready(journal),
+            *recover.service_warnings(journal),
             *pin_images.warnings(journal),
         ),
     )

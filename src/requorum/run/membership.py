@@ -21,7 +21,7 @@ STEADY_SECONDS = 60.0
 """etcd changes no members before they have been connected for 5 s (HealthInterval in server.go), by its own measure."""
 
 
-_REFUSALS = "in sync with leader", "not a learner", output.UNHEALTHY_CLUSTER
+_REFUSALS = output.LEARNER_BEHIND, output.NOT_A_LEARNER, output.UNHEALTHY_CLUSTER
 """What a leader says, and every member would."""
 
 

@@ -7,7 +7,7 @@ from requorum.hosts import files
 from requorum.procedures.shutdown import SNAPSHOTS_KEPT
 from requorum.procedures.values import Plan, PlanMember
 from requorum.proof import prove
-from requorum.reasons import Reason, with_warnings
+from requorum.reasons import Reason, add_warnings
 from requorum.run import power
 from requorum.run.by_hand import below, ctl
 from requorum.run.context import Context
@@ -55,18 +55,10 @@ def _everywhere(context: Context) -> Outcome:
     result = Outcome(
         done=tuple(f"{member.host}:{copy}" for member, copy in copies),
     )
-    return with_warnings(
-        result,
-        ()
-        if isinstance(db.checked, Checked)
-        else (
-            Reason(
-                code="snapshot-not-verified",
-                subject=owner.host,
-                text=f"the snapshot was not read in full on {owner.host}",
-            ),
-        ),
-    )
+    if isinstance(db.checked, Checked):
+        return result
+    text = f"the snapshot was not read in full on {owner.host}"
+    return add_warnings(result, Reason(code="snapshot-not-verified", subject=owner.host, text=text))
 
 
 def prune(context: Context, member: PlanMember) -> None:

@@ -26,9 +26,8 @@ def by_hand(plan: Plan, _: None) -> tuple[str, ...]:
 def do(context: Context, _: None) -> Outcome:
     """Raises RequorumError where pods are left, unless the operator lets the run go on."""
     if not (cordoned := cordon.STEP.of(context.journal)) or cordoned.warnings:
-        return add_warnings(
-            Outcome(), Reason(code="nodes-not-drained", text="no node was drained")
-        )  # kubectl would cordon them in its own name
+        # kubectl would cordon them in its own name
+        return add_warnings(Outcome(), Reason(code="nodes-not-drained", text="no node was drained"))
     outcome = power.optional(
         context, Reason(code="nodes-not-drained", text="not every node was drained"), lambda: _all(context)
     )

@@ -39,13 +39,7 @@ def do(context: Context, _: None) -> Back:
     voter = next(member for member, row in zip(members, proof.rows, strict=True) if not row.learner)
     same = certificate is not None and _as_certified(voter, proof, certificate)
     alarm = [Reason(code="alarm-active", text=proof.refuses_writes)] if proof.refuses_writes else []
-    return with_warnings(
-        Back(
-            proof=proof,
-            as_certified=same,
-        ),
-        (*reasons_of(proof), *alarm),
-    )
+    return with_warnings(Back(proof=proof, as_certified=same), (*reasons_of(proof), *alarm))
 
 
 def _as_certified(member: Asked, proof: Proof, certificate: PowerOff) -> bool:

@@ -13,7 +13,7 @@ from requorum.hosts.everywhere import at_once, in_time
 from requorum.procedures.values import Plan
 from requorum.proof import prove
 from requorum.proof.prove import Asked
-from requorum.reasons import Reason, add_warnings, with_warnings
+from requorum.reasons import Reason, add_warnings
 from requorum.run import power
 from requorum.run.by_hand import ctl
 from requorum.run.context import Context
@@ -81,12 +81,10 @@ def _settle(context: Context, members: Sequence[Asked]) -> Settled:
         compacted=proof.compacted,
         notes=(f"clients were still connected, and were shut out: {', '.join(shut_out)}",) if shut_out else (),
     )
-    return with_warnings(
-        result,
-        ()
-        if quiet
-        else (Reason(code="client-still-writing", text="a client wrote until etcd stopped: next time, stop it first"),),
-    )
+    if quiet:
+        return result
+    text = "a client wrote until etcd stopped: next time, stop it first"
+    return add_warnings(result, Reason(code="client-still-writing", text=text))
 
 
 def _shut_out(context: Context, members: Sequence[Asked]) -> list[str]:

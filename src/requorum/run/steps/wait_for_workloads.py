@@ -5,7 +5,7 @@ from requorum.kubernetes import nodes
 from requorum.kubernetes.objects import some
 from requorum.procedures.values import Plan
 from requorum.proof import aftercare
-from requorum.reasons import Reason, add_warnings, with_warnings
+from requorum.reasons import Reason, add_warnings
 from requorum.run import power
 from requorum.run.context import Context
 from requorum.run.power import Outcome
@@ -38,12 +38,10 @@ def do(context: Context, _: None) -> Outcome:
     result = Outcome(
         notes=aftercare.look(context.asked_of(context.plan.speaker)),
     )
-    return with_warnings(
-        result,
-        (Reason(code="pods-not-ready", text=f"not all pods are ready: {some(short)}; kubectl get events -A says why"),)
-        if short
-        else (),
-    )
+    if not short:
+        return result
+    text = f"not all pods are ready: {some(short)}; kubectl get events -A says why"
+    return add_warnings(result, Reason(code="pods-not-ready", text=text))
 
 
 STEP = StepType(
