@@ -63,6 +63,11 @@ def test_two_leaders_of_one_term():
     assert judge(drawn(1294), "seed 1294") == ("timelines-diverge", [])
 
 
+@pytest.mark.parametrize("seed", [2946, 3330, 6252, 9069, 10940, 26278, 27742, 29245, 36590])
+def test_seeds_that_found_a_false_statement(seed):
+    assert judged(seed)[1] == []
+
+
 def test_the_judge_sees_a_lie():
     """A verdict that has not seen one of the disks must be caught understating the loss."""
     found = 0

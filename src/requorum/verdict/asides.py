@@ -240,13 +240,27 @@ def strangers(
         last, writes = _from(member.log, index)
         shared = _shared(member, cluster, compared)
         if shared > 1:  # up to the snapshot that this cluster began with the two are of one history
-            writes = max(highest_revision(member) - max(shared, restored_at(cluster.counted)), 0)
+            began = restored_at(cluster.counted)
+            if not _differs_by(began, member, cluster, compared):
+                shared = max(shared, began)
+            writes = max(highest_revision(member) - shared, 0)
         elif member.log.restored_at and isinstance(member.db, DbEvidence) and member.db.sound:
             writes = _from(member.log, max(index, member.db.applied_index + 1))[1]
             writes += _of_its_own(member, cluster, compared)
         what = "is another cluster's, and holds what was written to it"
         out.append(Aside(names=(member.name,), fork=index, last=last, writes=writes, what=what))
     return tuple(out)
+
+
+def _differs_by(revision: int, member: MemberEvidence, cluster: Electorate, compared: Sequence[Comparison]) -> bool:
+    """Return whether a comparison up to ``revision`` or less shows other records in the member's db than in the cluster's."""
+    own = {other.name for other in cluster.counted}
+    for comparison in compared:
+        mine = {stand.value for stand in comparison.stands if stand.member == member.name}
+        theirs = {stand.value for stand in comparison.stands if stand.member in own}
+        if 0 < comparison.records_up_to <= revision and mine and theirs and not mine & theirs:
+            return True
+    return False
 
 
 def later(cluster: Electorate, members: Sequence[MemberEvidence]) -> tuple[MemberEvidence, ...]:

@@ -36,7 +36,8 @@ def from_snapshots(
             continue
         reach = newest.point.revision + behind(newest, newest.point.index)[0]
         beyond = db.revision - reach if newest.point.revision or newest.last else 0
-        if other := _another_life(snapshot, survey, cluster, ahead=beyond > 0):
+        alike = _alike(snapshot, survey, cluster, newest)
+        if other := _another_life(snapshot, survey, cluster, ahead=beyond > 0) or _out_of_order(db, newest, alike):
             level: Level = "danger" if beyond > 0 else "warning"
             findings.append(Finding(code="snapshot-other-incarnation", level=level, subject=snapshot.path, text=other))
             unknown = Loss.unknown(Reason("snapshot-other-incarnation", other))
@@ -48,9 +49,9 @@ def from_snapshots(
             )
             findings.append(Finding(code="snapshot-ahead", level="danger", subject=snapshot.path, text=text))
             ahead = max(ahead, beyond)
-            lacking = max(lacking, beyond, db.revision - (_alike(snapshot, survey, cluster, newest) or reach))
+            lacking = max(lacking, beyond, db.revision - (alike or reach))
         if newest.point.revision or newest.last:
-            loss = _snapshot_loss(db, newest, _alike(snapshot, survey, cluster, newest))
+            loss = _snapshot_loss(db, newest, alike)
             if beyond > 0:
                 loss = loss.doubted(Reason("snapshot-ahead", "the snapshot is ahead of every disk"))
                 if loss.known:
@@ -100,6 +101,17 @@ def _another_life(snapshot: SnapshotEvidence, survey: Survey, cluster: Electorat
             "it may be of another life of this cluster, or torn: hardly anything in it is as old as what the disks hold"
         )
     return f"it is of another life of this cluster: {comparisons[0].what} are not those of the disks"
+
+
+def _out_of_order(db: DbEvidence, newest: Newest, alike: int) -> str:
+    """Return why a snapshot cannot be a state of the WALs, where the dbs could only be compared up to revision ``alike``."""
+    if (
+        0 < alike < db.revision < newest.point.revision
+        and not newest.point.doubts
+        and db.applied_index >= newest.point.index
+    ):
+        return "it is of another life of this cluster: its index is higher than the disks', and its revision is lower"
+    return ""
 
 
 def _held_against(snapshot: SnapshotEvidence, survey: Survey, cluster: Electorate) -> list[Comparison]:

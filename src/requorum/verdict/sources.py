@@ -52,7 +52,7 @@ def ranked(
         sources = [_less(source, max(lacking - beside, 0), why) for source in sources]
         top = max(source.revision for source in saved if not source.last_resort)
         saved = [
-            _less(source, min(top - source.revision, ahead), why) if source.revision < top else source
+            _less(source, min(top - source.revision, lacking), why) if source.revision < top else source
             for source in saved
         ]
     held, cut = newest.cut

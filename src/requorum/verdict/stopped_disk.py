@@ -198,6 +198,9 @@ def _unconfirmed(member: MemberEvidence, running: _Running, forks: Sequence[int]
     log = member.log if isinstance(member.log, LogEvidence) else None
     db = member.db if isinstance(member.db, DbEvidence) else None
     committed = max(log.commit if log else 0, db.applied_index if db else 0)
+    if forks and min(forks) <= committed:
+        detail = f"it shows that entry {min(forks)} was committed, and those that serve have another entry there"
+        return _suspected(member, "disk may be ahead", detail)
     pending = not forks and _in_running_wal(member, committed, running)
     if committed > running.commit and not pending:
         return _suspected(member, "disk may be ahead", _higher_index(committed, running))

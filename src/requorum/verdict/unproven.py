@@ -220,14 +220,16 @@ def before_a_restore(cluster: Electorate, members: Sequence[MemberEvidence], rea
         for peer in member.db.peers
         for url in peer.peer_urls
     }
-    # A restore without flags records localhost, but the configurations still have the members' URLs.
+    # A restore without flags records localhost. The configurations still have the members' URLs; without any, the port tells.
+    ports = {url.rpartition(":")[2] for url in urls if url.startswith("http://localhost:")}
     urls |= {url for member in members if isinstance(member.config, MemberConfig) for url in member.config.peer_urls}
     found = [
         (folder.revision + max(folder.last_index - folder.consistent_index, 0), member.name, folder.path)
         for member in members
         if isinstance(member.around, Around)
         for folder in member.around.folders
-        if folder.cluster_id not in (0, cluster.cluster_id) and not folder.note and urls & set(folder.urls)
+        if folder.cluster_id not in (0, cluster.cluster_id) and not folder.note
+        if any(url in urls or url.rpartition(":")[2] in ports for url in folder.urls)
     ]
     revision, name, path = max(found, default=(0, "", ""))
     if revision <= reach:

@@ -67,8 +67,12 @@ def _left_over(life: Life, leftover: Disk) -> set[int]:
     """Return the writes in a leftover directory that a survey can tell from the data dirs' own.
 
     Its db is compared, but of its WAL only the last term and index are read. Entries that a data dir has overwritten without
-    moving to a later term look like the same entries.
+    moving to a later term look like the same entries. Data from before a restore is given up once the restored
+    cluster has passed its revision.
     """
+    reach = 1 + len(leftover.data) + len(leftover.log) - leftover.at
+    if any(disk.restored and 1 + len(disk.writes(len(disk.log))) >= reach for disk in life.disks.values()):
+        return set()
     hidden = {
         mine.number
         for disk in life.disks.values()
