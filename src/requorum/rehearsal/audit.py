@@ -9,8 +9,7 @@ from collections import defaultdict
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 
-from requorum.etcd import output
-from requorum.rehearsal.gateway import Gateway, NoAnswer, Stored
+from requorum.rehearsal.gateway import Compacted, Gateway, Stored
 from requorum.rehearsal.load import DELETE, KEYS, PUT, Operation
 
 
@@ -43,9 +42,7 @@ def audit(operations: Sequence[Operation], members: Mapping[str, str], context: 
             wrong += [f"{name}: {text}" for text in bad]
             try:
                 lost |= _history(acknowledged, gateway.history(1, revision)) if revision > 1 else set(acknowledged)
-            except NoAnswer as err:
-                if output.COMPACTED not in str(err):
-                    raise
+            except Compacted:
                 with_history = False
         finally:
             gateway.close()

@@ -18,6 +18,10 @@ class NoAnswer(Exception):
     """The request was not answered with success: unknown outcome."""
 
 
+class Compacted(NoAnswer):
+    """The requested revisions were compacted away."""
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Stored:
     """A key as a read returned it."""
@@ -101,7 +105,7 @@ class Gateway:
     def history(self, first: int, last: int) -> Iterator[tuple[bool, Stored]]:
         """Every (is delete, record) of the revisions ``first`` to ``last``, read from this member's own store.
 
-        Raises NoAnswer when the history was compacted, or breaks off.
+        Raises Compacted when the history was compacted, and NoAnswer when it breaks off.
         """
         body = {"create_request": {"key": b64("\0"), "range_end": b64("\0"), "start_revision": str(first)}}
         try:
@@ -110,7 +114,7 @@ class Gateway:
             while line := response.readline():
                 result = json.loads(line).get("result", {})
                 if int(result.get("compact_revision", 0)):
-                    raise NoAnswer("the history was compacted")
+                    raise Compacted("the history was compacted")
                 if result.get("canceled"):
                     raise NoAnswer(str(result.get("cancel_reason") or "the watch was refused"))
                 at = 0
