@@ -206,6 +206,12 @@ def confirmation(member: Member, name: str) -> str:
     return f"{name}-{waldir.read_log(str(member.data_dir / 'member' / 'wal')).cluster_id:016x}"[: len(name) + 9]
 
 
+def of(killed, name: str) -> Cluster:
+    """Wrap a killed cluster from :mod:`tests.fixtures`; ``name`` is the one in its inventory."""
+    confirm = confirmation(killed.members[0], name)
+    return Cluster(killed.root, killed.etcd_dir, [*killed.members], confirm, operations=killed.operations)
+
+
 def copy(source: Cluster, root: Path) -> Cluster:
     """A copy with client ports of its own. The peer URLs stay: they are in the disks."""
     subprocess.run(["cp", "-a", "--sparse=always", source.root, root], check=True, timeout=60)

@@ -9,10 +9,11 @@ from pathlib import Path
 
 import pytest
 
+from requorum.cli import log
 from requorum.cli.main import main
 
-STICKY_OPTIONS = {"-v", "--verbose", "--log-json"}
-"""These configure logging for the rest of the process, so a command with one of them needs a process of its own."""
+STICKY_OPTIONS = {"-v", "--verbose"}
+"""These add a logging handler for the rest of the process, so a command with one of them needs a process of its own."""
 
 
 def run(words: Sequence[str], env: Mapping[str, str], cwd: Path) -> tuple[int, str, str]:
@@ -27,6 +28,7 @@ def run(words: Sequence[str], env: Mapping[str, str], cwd: Path) -> tuple[int, s
         for name in [name for name in env if env[name] != os.environ.get(name)]:
             patch.setenv(name, env[name])
         patch.chdir(cwd)
+        patch.setattr(log, "_WANTED", set())  # forget --log-json afterwards
         patch.setattr(sys, "argv", ["requorum", *words])
         patch.setattr(sys, "stdin", nothing)
         with pytest.raises(SystemExit) as exited:

@@ -10,6 +10,7 @@ from requorum.rehearsal.cluster import Member
 from requorum.rehearsal.gateway import Gateway, NoAnswer
 
 from .clusters import Cluster
+from .process import wait_until
 
 
 @dataclass
@@ -72,9 +73,11 @@ def _revision(member: Member) -> int:
 def fill(disk: Path) -> None:
     """Leave not a byte on a tmpfs."""
     argv: list[str | Path] = ["df", "-B1", "--output=used", disk]
-    for _ in range(20):
+
+    def shrunk() -> bool:
+        """The kernel refuses a size below what is in use, so this fails while a member is still writing."""
         used = int(subprocess.run(argv, capture_output=True, text=True, check=True, timeout=10).stdout.split()[1])
         mount: list[str | Path] = ["mount", "-o", f"remount,size={max(used, 4096)}", disk]
-        if subprocess.run(mount, capture_output=True, check=False, timeout=10).returncode == 0:
-            return
-    raise AssertionError(f"somebody writes to {disk} all the time")
+        return subprocess.run(mount, capture_output=True, check=False, timeout=10).returncode == 0
+
+    wait_until(shrunk, f"{disk} stops growing")

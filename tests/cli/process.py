@@ -1,5 +1,6 @@
 """requorum as a child process, and what every one of its ends must look like."""
 
+import json
 import os
 import signal
 import subprocess
@@ -12,6 +13,7 @@ from pathlib import Path
 from tests.limits import patient
 
 from . import in_process
+from .wording import lacks
 
 SECONDS = 300.0
 
@@ -51,6 +53,18 @@ class Requorum:
         if self.in_process and in_process.STICKY_OPTIONS.isdisjoint(texts):
             return _checked(Ended(*in_process.run(texts, self.env, self.state)), code, answers=answers)
         return self.end(self.start(*words), code=code, seconds=seconds, answers=answers)
+
+    def json(self, *words: object, code: int = 0, answers: bool = False) -> dict:
+        """Run a command with ``-o json``, and return its report."""
+        return json.loads(self(*words, "-o", "json", code=code, answers=answers).out)
+
+    def fails(self, error: str, *words: object, code: int = 4) -> Ended:
+        """Run a command that must end with the error code ``error``. The result's ``err`` holds the error as it is printed."""
+        ended = self("--log-json", *words, code=code, answers=True)
+        (event,) = [event for event in map(json.loads, ended.err.splitlines()) if event["event"] == "error"]
+        assert event["code"] == error, event
+        lines = (("error", event["message"]), ("changed", event["changed"]), ("hint", event["hint"]))
+        return Ended(ended.code, ended.out, "".join(f"{name}: {text}\n" for name, text in lines if text))
 
     def start(self, *words: object) -> "subprocess.Popen[str]":
         """Start a command; nobody can be asked."""
@@ -118,6 +132,17 @@ class Requorum:
             child.communicate(timeout=10)
 
 
+def finding_codes(report: dict, level: str = "", subject: str = "") -> list[str]:
+    """Return the codes of the findings in a survey or a check, optionally of one level or subject."""
+    findings = report["findings"] if "findings" in report else report["verdict"]["findings"]
+    return [one["code"] for one in findings if level in ("", one["level"]) and subject in ("", one["subject"])]
+
+
+def warning_codes(report: dict) -> list[str]:
+    """Return the codes of a report's warnings."""
+    return [reason["code"] for reason in report["warning_reasons"]]
+
+
 def argv(*words: object) -> list[str]:
     """The command line of a requorum command."""
     return [sys.executable, "-m", "requorum.cli.main", *(str(word) for word in words)]
@@ -139,7 +164,7 @@ def _checked(ended: Ended, code: int | tuple[int, ...], *, answers: bool) -> End
 def well_formed(ended: Ended, *, answers: bool = False) -> None:
     """A failure is told in one message, on standard error; a traceback is never shown."""
     assert "Traceback" not in ended.err + ended.out
-    assert "bug in requorum" not in ended.err
+    assert lacks(ended.err, "bug in requorum")
     messages = [line for line in ended.err.splitlines() if line.lower().startswith("error: ")]
     assert len(messages) == (0 if answers or ended.code in (0, 3) else 1), ended.err
 

@@ -10,6 +10,7 @@ from collections.abc import Callable, Mapping, Sequence
 from tests.limits import patient
 
 from .process import Requorum, argv
+from .wording import lacks
 
 Ask = Callable[..., tuple[int, str]]
 
@@ -21,7 +22,7 @@ def ask_on(requorum: Requorum, children: "list[subprocess.Popen[bytes]]") -> Ask
     def run(answer: bytes, *words: object, seconds: float = 30, times: int = 1) -> tuple[int, str]:
         child, master = _started(argv(*words), requorum.env)
         children.append(child)
-        screen, deadline, answered = b"", time.monotonic() + seconds, 0
+        screen, deadline, answered = b"", time.monotonic() + patient(seconds), 0
         agreed = False
         try:
             while time.monotonic() < deadline:
@@ -37,11 +38,11 @@ def ask_on(requorum: Requorum, children: "list[subprocess.Popen[bytes]]") -> Ask
                     time.sleep(0.3)  # as a person does: what is typed before the prompt reads may be thrown away
                     os.write(master, answer)
                     answered += 1
-                    deadline = time.monotonic() + 20 if answered == times else deadline
+                    deadline = time.monotonic() + patient(20) if answered == times else deadline
                 if child.poll() is not None and not select.select([master], [], [], 0)[0]:
                     break
             shown = screen.decode(errors="replace")
-            assert child.poll() is not None or child.wait(1) is not None, f"it hangs:\n{shown}"
+            child.wait(patient(1))
         except subprocess.TimeoutExpired:
             raise AssertionError(
                 f"it does not end after {answer!r}:\n{screen.decode(errors='replace')[-1500:]}"
@@ -50,7 +51,7 @@ def ask_on(requorum: Requorum, children: "list[subprocess.Popen[bytes]]") -> Ask
             os.close(master)
         assert answered == times, shown
         assert "Traceback" not in shown
-        assert "bug in requorum" not in shown, shown[-600:]
+        assert lacks(shown, "bug in requorum"), shown[-600:]
         return child.returncode, shown
 
     return run

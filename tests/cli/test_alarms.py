@@ -15,7 +15,7 @@ from requorum.rehearsal.gateway import Gateway, NoAnswer, b64
 
 from . import clusters
 from .clusters import Cluster
-from .process import Ended, Requorum
+from .process import Ended, Requorum, finding_codes
 
 pytestmark = pytest.mark.etcd
 
@@ -156,10 +156,11 @@ def test_a_cluster_that_lives_and_refuses_writes(requorum: Requorum, made: Make)
     done = requorum("check", "-i", full.inventory, "-o", "json", code=1, answers=True)
     report = json.loads(done.out)
     assert report["state"] == "critical"
+    assert "alarm-active" in finding_codes(report, "danger")
     assert "etcd refuses every write: the alarm NOSPACE of m1 stands" in report["summary"]
     type_what_it_says(full, report["summary"])
     put(full.first, "/after")
-    assert "refuses every write" not in requorum("check", "-i", full.inventory, code=3, answers=True).out
+    assert "alarm-active" not in finding_codes(requorum.json("check", "-i", full.inventory, code=3))
 
 
 def test_corrupt_is_never_disarmed(requorum: Requorum, made: Make) -> None:
@@ -172,7 +173,7 @@ def test_corrupt_is_never_disarmed(requorum: Requorum, made: Make) -> None:
     done = requorum("recover", "-i", full.inventory, *full.yes, "-o", "json", code=3)
     report = json.loads(done.out)
     assert report["proof"]["alarms"] == ["CORRUPT"]
-    (said,) = [warning for warning in report["warnings"] if "refuses every write" in warning]
+    (said,) = [reason["text"] for reason in report["warning_reasons"] if reason["code"] == "alarm-active"]
     assert "CORRUPT of 77, which is no member any more" in said
     with pytest.raises(NoAnswer, match="corrupt"):
         put(full.first, "/after")

@@ -17,7 +17,7 @@ from tests.limits import patient
 
 from . import clusters
 from .clusters import Cluster
-from .process import Requorum, wait_until
+from .process import Requorum, finding_codes, wait_until
 
 pytestmark = pytest.mark.etcd
 
@@ -120,7 +120,7 @@ def test_recover_refuses_a_live_quorum(requorum: Requorum, live: Cluster) -> Non
     """Nothing is recovered over a cluster that serves."""
     configs = live.configs()
     for command in (("plan",), ("recover", *live.yes), ("recover", *live.yes, "--source", "m1: bare db")):
-        assert "nothing to recover" in requorum(*command, "-i", live.inventory, code=4).err
+        requorum.fails("nothing-to-recover", *command, "-i", live.inventory)
     assert live.configs() == configs
     _serves(live)
 
@@ -164,7 +164,7 @@ def test_a_supervisor_that_restarts_a_broken_member(requorum: Requorum, one: Clu
     log = wreck.fingerprint(one.data / "member" / "wal")
     configs = one.configs()
     with _supervised(one):
-        wait_until((one.first.folder / "supervised.log").stat, "etcd was started once")
+        wait_until(lambda: (one.first.folder / "supervised.log").stat().st_size, "etcd was started once")
         requorum("recover", "-i", one.inventory, *one.yes, code=0)
         assert one.revision() > 100
         aside = one.root / "m1" / "data.requorum" / requorum.run_name() / "old"
@@ -211,10 +211,10 @@ def test_a_port_that_was_changed_since_the_start(requorum: Requorum, live: Clust
     """The configuration names another port than the one at which it serves: it lives all the same, and is not stopped."""
     (port,) = cluster.free_ports(1)
     live.replace_in_config(live.first, live.first.client_url, f"http://127.0.0.1:{port}")
-    assert "nothing to recover" in requorum("recover", "-i", live.inventory, *live.yes, code=4).err
-    shown = requorum("check", "-i", live.inventory, code=3, answers=True).out
-    assert "it answers at" in shown
-    assert "quorum is lost" not in shown
+    requorum.fails("nothing-to-recover", "recover", "-i", live.inventory, *live.yes)
+    codes = finding_codes(requorum.json("check", "-i", live.inventory, code=3))
+    assert "config-changed" in codes
+    assert "quorum-lost" not in codes
     _serves(live)
 
 
@@ -225,11 +225,11 @@ def test_users_are_in_force(requorum: Requorum, live: Cluster) -> None:
     live.call("/v3/auth/user/grant", user="root", role="root")
     live.call("/v3/auth/enable")
     assert "verdict: healthy" in requorum("survey", "-i", live.inventory, code=0).out
-    shown = requorum("check", "-i", live.inventory, code=3, answers=True).out
-    assert "users and roles are in force" in shown
-    assert "quorum is lost" not in shown
+    codes = finding_codes(requorum.json("check", "-i", live.inventory, code=3))
+    assert "members-not-compared" in codes
+    assert "quorum-lost" not in codes
     live.kill()
-    ended = requorum("recover", "-i", live.inventory, *live.yes, code=4)
+    ended = requorum.fails("auth-enabled", "recover", "-i", live.inventory, *live.yes)
     assert "start the etcd of m1 yourself" in ended.hint
     built = live.root / "built.db"
     requorum("rebuild", live.data, "-o", built, "--etcd-dir", live.etcd_dir, code=0)

@@ -15,12 +15,13 @@ import pytest
 from requorum.etcdfiles.replay import v2keys
 from requorum.hosts import processes
 from requorum.rehearsal import wreck
-from requorum.rehearsal.gateway import b64
+from requorum.rehearsal.gateway import NoAnswer, b64
 from requorum.survey import around
 
 from . import clusters, originals
 from .clusters import Cluster
-from .process import Requorum, wait_until
+from .process import Requorum, finding_codes, wait_until
+from .wording import lacks
 
 
 def survey(requorum: Requorum, *words: object) -> dict[str, Any]:
@@ -29,9 +30,9 @@ def survey(requorum: Requorum, *words: object) -> dict[str, Any]:
     return answer
 
 
-def found(told: dict[str, Any], level: str = "") -> list[str]:
-    """The findings of a level."""
-    return [finding["text"] for finding in told["verdict"]["findings"] if level in ("", finding["level"])]
+def found(told: dict[str, Any], code: str, level: str = "") -> list[str]:
+    """Return the texts of the findings with a code, optionally of one level."""
+    return [one["text"] for one in told["verdict"]["findings"] if one["code"] == code and level in ("", one["level"])]
 
 
 def zero(path: Path) -> None:
@@ -74,15 +75,15 @@ def test_a_snapshot_of_others_is_no_source(requorum: Requorum, one: Cluster, thr
     (one.data / "README").write_text("mine")
     told = survey(requorum, "-i", one.inventory)
     assert told["survey"]["snapshots"] == []
-    assert any(str(one.data / "other.db") in text for text in found(told, "info"))
-    assert any(f"not etcd's, but in its data dir: {one.data}/README" in text for text in found(told, "info"))
+    assert any(str(one.data / "other.db") in text for text in found(told, "leftover-db", "info"))
+    assert any(f"{one.data}/README" in text for text in found(told, "foreign-files", "info"))
 
 
 def test_a_db_that_the_leader_sent(requorum: Requorum, one: Cluster) -> None:
     """``INDEX.snap.db`` is a whole db: where the member's own is lost it is what is left."""
     (one.data / "member/snap/db").rename(one.data / "member/snap/0000000000000100.snap.db")
     told = survey(requorum, "-i", one.inventory)
-    assert any("is a whole db that a leader sent" in text for text in found(told))
+    assert found(told, "leftover-received-db")
     assert any(source["db"].endswith(".snap.db") for source in told["verdict"]["sources"])
 
 
@@ -90,7 +91,7 @@ def test_a_log_that_etcd_cut(requorum: Requorum, one: Cluster) -> None:
     """``.wal.broken`` is named: the log's end is not all that there was."""
     kept = one.wal.with_name(f"{one.wal.name}.broken")
     shutil.copy(one.wal, kept)
-    assert any(str(kept) in text for text in found(survey(requorum, one.data), "warning"))
+    assert any(str(kept) in text for text in found(survey(requorum, one.data), "leftover-wal", "warning"))
 
 
 def test_a_log_that_nothing_leads_to_any_more(requorum: Requorum, one: Cluster) -> None:
@@ -106,7 +107,8 @@ def test_a_log_that_nothing_leads_to_any_more(requorum: Requorum, one: Cluster) 
     subprocess.run(argv, check=True, capture_output=True, timeout=60)
     told = survey(requorum, "-i", one.inventory)
     assert f"loss cannot be known, because {member.name}'s {elsewhere} holds" in told["verdict"]["summary"]
-    (danger,) = found(told, "danger")
+    assert finding_codes(told, "danger") == ["leftover-ahead"]
+    (danger,) = found(told, "leftover-ahead")
     assert f"requorum rebuild {elsewhere} -o FILE" in danger
 
 
@@ -118,14 +120,17 @@ def test_a_member_folder_of_another_name(requorum: Requorum, one: Cluster, name:
     (one.data / "member").rename(aside)
     told = survey(requorum, one.data)
     assert told["verdict"]["kind"] == "start as is"
-    (danger,) = found(told, "danger")
+    assert finding_codes(told, "danger") == ["member-dir-renamed"]
+    (danger,) = found(told, "member-dir-renamed")
     assert f"its data is in {aside}; etcd looks for {one.data}/member" in danger
     assert f"first rename {aside} to member" in told["verdict"]["summary"]
     one.start()
     one.call("/v3/kv/put", key=b64("/new"), value=b64("x"))
     one.kill()
     told = survey(requorum, "-i", one.inventory)
-    (danger,) = [text for text in found(told, "danger") if str(aside) in text and "requorum rebuild" in text]
+    (danger,) = [
+        text for text in found(told, "leftover-ahead", "danger") if str(aside) in text and "requorum rebuild" in text
+    ]
     assert "of this very member" in danger
     assert "That is more than its data dir holds" in danger
     before = wreck.fingerprint(aside)
@@ -166,9 +171,9 @@ def test_an_empty_dir_while_the_old_one_lies_elsewhere(
     one.data.rename(old)
     one.data.mkdir()
     told = survey(requorum, "-i", one.inventory)
-    (danger,) = [text for text in found(told, "danger") if "holds no data, but" in text]
+    (danger,) = found(told, "data-moved", "danger")
     assert f"{old}" in danger
-    assert (named == "beside") or "(named in " in danger
+    assert ("(named in " in danger) == (named != "beside")
 
 
 def test_members_on_one_host_are_no_finds(requorum: Requorum, three: Cluster, tmp_path: Path) -> None:
@@ -196,8 +201,8 @@ def test_another_cluster_on_the_same_hosts(requorum: Requorum, one: Cluster, thr
     events.kill()
     shutil.copytree(events.data, beside)
     told = survey(requorum, "-i", one.inventory)
-    assert [text for text in found(told, "danger") if str(beside) in text] == []
-    assert any(f"{beside} holds data of another cluster" in text for text in found(told, "info"))
+    assert not {"leftover-ahead", "data-moved", "leftover-directory"} & {*finding_codes(told, "danger")}
+    assert any(str(beside) in text for text in found(told, "neighbor-cluster", "info"))
     requorum("resume", requorum.run_name(), *one.yes, code=0)
 
 
@@ -211,7 +216,9 @@ def test_a_longer_disk_of_the_cluster_itself(requorum: Requorum, one: Cluster) -
     one.kill()
     one.data.rename(kept)
     (one.root / "short").rename(one.data)
-    (danger,) = [text for text in found(survey(requorum, "-i", one.inventory), "danger") if f"{kept} holds" in text]
+    (danger,) = [
+        text for text in found(survey(requorum, "-i", one.inventory), "leftover-ahead", "danger") if str(kept) in text
+    ]
     assert "of this very member" in danger
 
 
@@ -227,19 +234,19 @@ def test_disks_that_were_set_back_while_they_were_off(requorum: Requorum, three:
     revision = three.revision()
     three.call("/v3/kv/compaction", revision=revision, physical=True)
     three.kill()
-    assert "was served" not in str(survey(requorum, "-i", three.inventory)["verdict"]), "as they are nothing is missing"
+    assert not found(survey(requorum, "-i", three.inventory), "revision-ahead"), "as they are nothing is missing"
     for path, image in zip(disks, kept, strict=True):
         shutil.rmtree(path)
         image.rename(path)
     told = survey(requorum, "--verify", "-i", three.inventory)
-    (danger,) = [text for text in found(told, "danger") if f"revision {revision} was served" in text]
+    (danger,) = [text for text in found(told, "revision-ahead", "danger") if str(revision) in text]
     assert any(f"({member.folder / 'etcd.log'}) says so" in danger for member in three.members)
     assert told["verdict"]["kind"] == "rebuild"
     assert "(unproven)" in told["verdict"]["summary"]
-    assert all(source["loss"]["unproven"] for source in told["verdict"]["sources"])
+    assert {bool(source["loss"]["unproven"]) for source in told["verdict"]["sources"]} == {True}
     three.start()
     three.kill()
-    assert "was served" not in str(survey(requorum, "-i", three.inventory)["verdict"])
+    assert not found(survey(requorum, "-i", three.inventory), "revision-ahead")
 
 
 @pytest.mark.etcd
@@ -254,7 +261,7 @@ def test_a_run_that_is_half_done(requorum: Requorum, one: Cluster) -> None:
     shutil.rmtree(one.data)  # what was restored, if it was moved in already
     one.data.mkdir()
     told = survey(requorum, "-i", one.inventory)
-    (danger,) = [text for text in found(told, "danger") if "half done" in text]
+    (danger,) = found(told, "run-unfinished", "danger")
     assert f"requorum resume {run}" in danger
     assert f"requorum rollback {run}" in danger
     assert told["verdict"]["kind"] == "undecided"
@@ -262,7 +269,7 @@ def test_a_run_that_is_half_done(requorum: Requorum, one: Cluster) -> None:
     assert requorum("plan", "-i", one.inventory, code=4).hint.startswith(f"hint: requorum resume {run} goes on")
     requorum("rollback", run, *one.yes, "--discard-writes", "9", code=0)
     told = survey(requorum, "-i", one.inventory)
-    assert not [text for text in found(told, "danger") if "half done" in text]
+    assert not found(told, "run-unfinished", "danger")
 
 
 @pytest.mark.etcd
@@ -285,8 +292,7 @@ def test_cleanup_keeps_what_is_not_etcds(requorum: Requorum, one: Cluster) -> No
     (one.data / "scripts").mkdir()
     (one.data / "scripts" / "backup.sh").write_text("#!/bin/sh\n")
     requorum("recover", "-i", one.inventory, *one.yes, code=0)
-    ended = requorum("cleanup", requorum.run_name(), *one.yes, code=0)
-    assert "kept" not in ended.out
+    assert lacks(requorum("cleanup", requorum.run_name(), *one.yes, code=0).out, "kept")
     assert (one.data / "snapshot.db").read_bytes() == one.saved.read_bytes()
     assert (one.data / "scripts" / "backup.sh").exists()
     assert not list(one.root.glob("**/*.requorum*"))
@@ -339,9 +345,9 @@ def test_files_that_went_while_etcd_runs(requorum: Requorum, one: Cluster, how: 
         one.data.mkdir()
     assert [holder.pid for holder in processes.holders_of([one.data])] == [child.pid]
     shown = requorum("survey", "-i", one.inventory, code=0).out
-    assert "stopped" not in shown
+    assert lacks(shown, "stopped")
     whole = survey(requorum, "-i", one.inventory)
-    (danger,) = [text for text in found(whole, "danger") if f"(pid {child.pid})" in text]
+    (danger,) = [text for text in found(whole, "open-files-displaced", "danger") if f"(pid {child.pid})" in text]
     assert "snapshot" in danger
     if lost == "moved":
         assert str(one.data.with_name("moved away")) in danger
@@ -360,7 +366,7 @@ def test_files_that_went_while_etcd_runs(requorum: Requorum, one: Cluster, how: 
 def _serves(cluster: Cluster) -> bool:
     try:
         return cluster.revision() > 0
-    except Exception:
+    except NoAnswer:
         return False
 
 
@@ -381,8 +387,7 @@ def test_nothing_is_stopped_that_holds_the_only_copy(requorum: Requorum, three: 
     wait_until(lambda: _log_of(three).count("is starting a new election") > before, "it runs, and finds nobody")
     for path in three.data.glob("member/*/*"):
         path.unlink()  # its folders stay, so that it does not end by itself
-    ended = requorum("recover", "-i", three.inventory, *three.yes, code=4)
-    assert "a running etcd holds files that are not in its data dir" in ended.err
+    requorum.fails("open-files-displaced", "recover", "-i", three.inventory, *three.yes)
     assert child.poll() is None
 
 
@@ -408,7 +413,7 @@ def test_keys_of_the_v2_api(requorum: Requorum, one: Cluster, where: str, tmp_pa
         one.call("/v3/kv/put", key=b64(f"/x{number}"), value=b64("x"))
     one.kill()
     told = survey(requorum, "-i", one.inventory)
-    (danger,) = [text for text in found(told, "danger") if "v2 API" in text]
+    (danger,) = found(told, "v2-keys", "danger")
     assert danger.startswith("2 keys of the v2 API (/coreos.com/network/a, /coreos.com/network/b)")
     assert told["verdict"]["kind"] == "start as is"
     requorum("plan", "-i", one.inventory, code=0)

@@ -2,7 +2,6 @@
 
 import os
 import random
-import re
 from collections.abc import Callable
 from pathlib import Path
 
@@ -11,7 +10,7 @@ import pytest
 from requorum.rehearsal import wreck
 
 from .clusters import Cluster
-from .process import Requorum
+from .process import Requorum, finding_codes
 
 
 def _replace(path: Path, content: bytes) -> None:
@@ -59,11 +58,10 @@ def test_a_bad_file_of_a_member(requorum: Requorum, one: Cluster, place: str, ki
     path: Path = getattr(one, place)
     BAD[kind](path)
     before = one.disks(), one.configs()
-    output = " ".join(requorum("survey", one.data, code=0, seconds=15).out.split())
-    told = r"warning: data: (no (db|log)|db not read|(db|log) damaged)"
-    if (place, kind) == ("wal", "truncated"):  # by chance between two records: then it is the db that tells
-        told += r"|danger: data: must not start as it is: it would swallow writes"
-    assert re.search(told, output), output
+    expected = {f"{place}-missing", f"{place}-not-read", f"{place}-damaged"}
+    if (place, kind) == ("wal", "truncated"):  # a cut between two records shows only in the db being ahead
+        expected.add("db-ahead-of-wal")
+    assert expected & {*finding_codes(requorum.json("survey", one.data))}
     _planned(requorum, one, kind)
     assert before == (one.disks(), one.configs())
 
@@ -86,7 +84,7 @@ def test_a_bad_snap_file(requorum: Requorum, one: Cluster, kind: str) -> None:
     """A .snap file that cannot be read is named, and the older one or the log alone is read instead."""
     BAD[kind](one.snap)
     before = one.disks()
-    assert "log damaged" in " ".join(requorum("survey", one.data, code=0, seconds=15).out.split())
+    assert "wal-damaged" in finding_codes(requorum.json("survey", one.data))
     _planned(requorum, one, kind)
     assert before == one.disks()
 
@@ -94,7 +92,7 @@ def test_a_bad_snap_file(requorum: Requorum, one: Cluster, kind: str) -> None:
 def _planned(requorum: Requorum, one: Cluster, kind: str) -> None:
     """A link in the place of a file may lead to a disk that is not mounted: that is looked at before anything is planned."""
     if kind == "symlink loop":
-        assert "nothing is behind it" in requorum("plan", "-i", one.inventory, code=4, seconds=15).err
+        requorum.fails("layout-obstacle", "plan", "-i", one.inventory)
     else:
         requorum("plan", "-i", one.inventory, code=0, seconds=15)
 
@@ -106,7 +104,7 @@ def test_a_bad_snapshot_file(requorum: Requorum, one: Cluster, kind: str) -> Non
     if kind in ("directory", "symlink loop"):
         assert str(one.saved) in requorum("survey", one.saved, code=2).err
     else:
-        assert "cannot be used" in " ".join(requorum("survey", one.saved, code=0, seconds=15).out.split())
+        assert {"snapshot-unreadable", "snapshot-damaged"} & {*finding_codes(requorum.json("survey", one.saved))}
     given = ("plan", "-i", one.inventory, "--snapshot", one.saved)
     if kind == "symlink loop":
         assert str(one.saved) in requorum(*given, code=2).err

@@ -22,7 +22,7 @@ from requorum.etcdfiles.mvcc import dbfile, verify
 from requorum.etcdfiles.wal import scan, waldir
 from requorum.etcdfiles.wal.scan import Record
 
-from .process import Requorum
+from .process import Requorum, finding_codes
 
 pytestmark = pytest.mark.timeout(400)
 
@@ -203,7 +203,7 @@ def test_bad_sectors_everywhere_and_nothing_lost(
             for finding in verdict["findings"]
             if finding["subject"] == name and finding["level"] == "danger"
         ]
-        assert any("disk reports errors" in text for text in texts), verdict["findings"]
+        assert "disk-io-errors" in finding_codes(verdict), texts
     words = ("rebuild", *dirs, "-o", tmp_path / "out.db", "--etcd-dir", etcd_dir, "--format", "json")
     source = json.loads(requorum(*words, code=0, seconds=60).out)["source"]
     assert source["kind"] == "merged log"

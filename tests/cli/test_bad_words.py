@@ -13,6 +13,7 @@ from . import clusters
 from .clusters import Cluster
 from .process import Requorum
 from .test_bad_disks import BAD
+from .wording import lacks
 
 
 @pytest.mark.parametrize("kind", BAD)
@@ -168,7 +169,7 @@ def test_a_bad_journal(requorum: Requorum, stopped: tuple[Cluster, Path], name: 
     for command in ("rollback", "resume"):
         ended = requorum(command, folder.name, *cluster.yes, code=2)
         assert folder.name in ended.err
-        assert "there is no run" not in ended.err
+        assert lacks(ended.err, "there is no run")
     assert configs == cluster.configs()
     assert (path.read_bytes() if path.is_file() else b"") == kept
     assert folder.name in listed.out + listed.err, "the run is hidden"
@@ -220,20 +221,21 @@ def test_a_strange_lock(requorum: Requorum, one: Cluster, text: str) -> None:
     work.mkdir()
     (work / "lock.json").write_text(text)
     ended = requorum("recover", "-i", one.inventory, *one.yes, code=(1, 8))
-    assert "run None" not in ended.err + ended.hint
+    assert "None" not in ended.err
     assert (work / "lock.json").read_text() == text
 
 
 @pytest.mark.etcd
 @pytest.mark.parametrize("kind", ["empty", "zeroes"])
 def test_a_lost_journal_does_not_cost_the_old_data(requorum: Requorum, one: Cluster, kind: str) -> None:
-    """When the journal of a finished run is lost, a rollback does not claim success, and cleanup removes nothing."""
+    """When the journal of a finished run is lost, a rollback succeeds only if the old data is back, and cleanup keeps it."""
     clusters.spoil_log(one.first)
     before = one.disks()["m1"]
     requorum("recover", "-i", one.inventory, *one.yes, code=0)
     run = requorum.run_name()
     BAD[kind](requorum.state / "runs" / run / "journal.jsonl")
-    for command in ("rollback", "cleanup"):
-        requorum(command, run, *one.yes, code=(1, 2, 4))
+    rolled_back = requorum("rollback", run, *one.yes, code=(0, 2, 4)).code == 0  # the hosts keep copies of the journal
+    assert (one.disks()["m1"] == before) == rolled_back
+    requorum("cleanup", run, *one.yes, code=0 if rolled_back else (2, 4))
     kept = [one.data, one.root / "m1" / "data.requorum" / run / "old"]
     assert before in [wreck.fingerprint(folder) for folder in kept], "the member's old data is gone for good"

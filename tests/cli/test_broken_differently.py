@@ -9,9 +9,7 @@ from requorum.etcdfiles.mvcc import dbfile
 from requorum.etcdfiles.wal import waldir
 from requorum.rehearsal import damage, wreck
 
-from .process import Requorum
-
-REFUSED = 4
+from .process import Requorum, finding_codes
 
 
 def dirs_of(disks: Path) -> list[Path]:
@@ -71,7 +69,7 @@ def test_a_tie_is_refused_with_what_differs(requorum: Requorum, disks: Path, etc
         damage.wal_gone(entry, Random(0))
     out = tmp_path / "out.db"
     words = ("rebuild", path, other, "-o", out, "--etcd-dir", etcd_dir)
-    ended = requorum(*words, code=REFUSED, seconds=60)
+    ended = requorum.fails("undecided", *words)
     assert "the records up to revision" in ended.err
     assert "--source" in ended.hint
     assert not out.exists()
@@ -96,6 +94,5 @@ def test_a_majority_settles_it(requorum: Requorum, disks: Path) -> None:
     other, *_ = by_db(disks)
     damage.value_flipped(other, Random(2))
     answer = json.loads(requorum("survey", "--verify", *dirs_of(disks), "-o", "json", code=0, seconds=60).out)
-    findings = [(text["subject"], text["text"]) for text in answer["verdict"]["findings"]]
-    assert any(subject == other.parent.name and "outvoted" in text for subject, text in findings), findings
+    assert "data-diverged" in finding_codes(answer, subject=other.parent.name)
     assert answer["verdict"]["differences"]

@@ -8,6 +8,7 @@ from . import clusters
 from .clusters import Cluster
 from .process import Requorum
 from .terminal import Ask, dialogue
+from .wording import lacks
 
 
 @pytest.mark.etcd
@@ -78,4 +79,4 @@ def test_the_headline_is_about_the_source_that_was_named(requorum: Requorum, one
     words = ["recover", "-i", one.inventory, "--snapshot", one.saved, "--source", f"snapshot {one.saved}"]
     headline = dialogue(requorum, words, ("Stop it now?", "n"))[1].partition("member  ")[0]
     assert re.search(r"loss: (at most )?\d+ writes lost", headline)
-    assert "no restore" not in headline
+    assert lacks(headline, "no restore is needed")

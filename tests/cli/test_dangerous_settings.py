@@ -16,7 +16,7 @@ def test_a_leftover_force_new_cluster(requorum: Requorum, three: Cluster) -> Non
     three.set(victim, force_new_cluster="true")
     line = len(victim.config.read_text().splitlines())
     before, configs = three.disks(), three.configs()
-    ended = requorum("recover", "-i", three.inventory, *three.yes, code=4)
+    ended = requorum.fails("hazardous-setting", "recover", "-i", three.inventory, *three.yes)
     assert f"{victim.config}:{line} has force-new-cluster: true" in ended.err
     assert f"take it out there ({victim.config}:{line})" in ended.hint
     assert (three.disks(), three.configs()) == (before, configs)
@@ -33,7 +33,11 @@ def test_no_fsync(requorum: Requorum, three: Cluster) -> None:
     ended = requorum("survey", "-i", three.inventory, "-o", "json", code=0)
     told = json.loads(ended.out)
     assert [member["config"]["unsafe_no_fsync"] for member in told["survey"]["members"]] == [True, False, False]
-    texts = [finding["text"] for finding in told["verdict"]["findings"] if finding["level"] == "danger"]
+    texts = [
+        finding["text"]
+        for finding in told["verdict"]["findings"]
+        if (finding["code"], finding["level"]) == ("hazardous-setting", "danger")
+    ]
     assert any("unsafe-no-fsync: true" in text for text in texts)
 
 
@@ -42,7 +46,7 @@ def test_names_that_do_not_resolve(requorum: Requorum, three: Cluster) -> None:
     victim = three.members[2]
     three.replace_in_config(victim, victim.client_url, "http://etcd-c.invalid:2379")
     configs = three.configs()
-    ended = requorum("recover", "-i", three.inventory, *three.yes, code=4)
+    ended = requorum.fails("unresolved-name", "recover", "-i", three.inventory, *three.yes)
     assert "etcd-c.invalid does not resolve" in ended.err
     assert "/etc/hosts" in ended.hint
     assert three.configs() == configs

@@ -12,11 +12,12 @@ from requorum.rehearsal import wreck
 from . import clusters
 from .clusters import Cluster
 from .process import Requorum, wait_until
+from .wording import lacks
 
 
 @pytest.fixture
 def requorum(requorum: Requorum) -> Requorum:
-    """Start a real process for every command."""
+    """Start real processes. A test that repeats its exit code switches back after the first command."""
     requorum.in_process = False
     return requorum
 
@@ -50,6 +51,7 @@ def test_failed_with_nothing_changed_is_1(requorum: Requorum, one: Cluster, tmp_
 def test_usage_is_2(requorum: Requorum, one: Cluster) -> None:
     """Wrong words, options or names end with 2 and say what is known."""
     requorum("recovr", code=2)
+    requorum.in_process = True
     requorum("recover", "--unknown", code=2)
     requorum("survey", code=2)
     assert "requorum runs" in requorum("resume", "no-such-run", *one.yes, code=2).hint
@@ -58,6 +60,7 @@ def test_usage_is_2(requorum: Requorum, one: Cluster) -> None:
     requorum("survey", one.data / "member", code=0)  # the inside of a data dir is as good as the dir
 
 
+@pytest.mark.versions
 @pytest.mark.etcd
 def test_done_with_warnings_is_3(requorum: Requorum, one: Cluster, old_etcd_dir: Path) -> None:
     """A recovery from a snapshot by an etcdutl that cannot raise the revision ends with 3, and says what is left to do."""
@@ -90,6 +93,7 @@ def test_refused_is_4_off_a_terminal(requorum: Requorum, one: Cluster) -> None:
     ):
         ended = requorum("recover", "-i", one.inventory, *words, code=4)
         assert "--confirm" in ended.hint
+        requorum.in_process = True
     assert not (requorum.state / "runs").exists()
     assert before == (one.disks(), one.configs())
 
@@ -100,6 +104,7 @@ def test_no_usable_source_is_6(requorum: Requorum, one: Cluster) -> None:
     for command in (("plan",), ("recover", *one.yes)):
         ended = requorum(*command, "-i", one.inventory, code=6)
         assert "--snapshot" in ended.hint
+        requorum.in_process = True
     assert not one.data.exists()
 
 
@@ -183,7 +188,6 @@ def test_a_closed_pipe_is_no_bug(requorum: Requorum, one: Cluster) -> None:
     child.stdout.close()
     assert child.stderr is not None
     errors = child.stderr.read()
-    assert child.wait(20) in (0, 1, 141)
-    assert "bug" not in errors
+    assert child.wait(20) == 0
+    assert lacks(errors, "bug in requorum")
     assert "Traceback" not in errors
-    assert isinstance(child, subprocess.Popen)

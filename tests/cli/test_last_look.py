@@ -16,9 +16,9 @@ from requorum.etcdfiles.wal import scan, waldir
 from requorum.hosts.address import HERE
 from requorum.hosts.connection import Connections, Here
 from requorum.procedures.values import Plan
-from requorum.rehearsal import cluster, damage, wreck
+from requorum.rehearsal import cluster, damage
 from requorum.rehearsal.cluster import Member
-from requorum.rehearsal.gateway import b64
+from requorum.rehearsal.gateway import NoAnswer, b64
 from requorum.run import alive, journal
 from requorum.run.context import Context
 from requorum.survey import codec
@@ -26,8 +26,9 @@ from requorum.workbench import audit
 
 from . import clusters
 from .clusters import Cluster
-from .process import Requorum, wait_until
+from .process import Requorum, finding_codes, wait_until, warning_codes
 from .terminal import Ask
+from .wording import lacks
 
 DB = "member/snap/db"
 
@@ -70,7 +71,7 @@ class TestThePlanThatWasSaved:
     def test_yes_is_refused(self, requorum: Requorum, three: Cluster, saved: Path) -> None:
         """With --yes it ends with 4 before anything is begun, and says what is gone."""
         before, configs = three.disks(), three.configs()
-        ended = requorum("recover", "--plan", saved, *three.yes, code=4)
+        ended = requorum.fails("plan-weaker", "recover", "--plan", saved, *three.yes)
         assert "the proof that nothing else was lost is gone" in ended.err
         assert "raised by 1000000" in ended.err
         assert (three.disks(), three.configs()) == (before, configs)
@@ -92,15 +93,12 @@ def test_the_proof_is_lost_behind_the_fence(requorum: Requorum, three: Cluster) 
     knows, a rollback brings all back, and a new plan says what is left."""
     spoil_all(three)
     before, configs = three.disks(), three.configs()
-    held = three.members[0].folder / "held"
-    shutil.copy2(three.db, held)
     _stop_at_the_workbench(requorum, three)
     run = requorum.run_name()
     victims = [member for member in three.members if member.name != _source(requorum, run)]
     for member in victims:
         cut_the_end(member)
-    ended = requorum("resume", run, *three.yes, code=4)
-    assert "promise less than the plan that was agreed to" in ended.err
+    ended = requorum.fails("plan-weaker", "resume", run, *three.yes)
     assert "the proof that nothing else was lost is gone" in ended.err
     assert f"requorum rollback {run}" in ended.hint
     assert "no member's data was changed" in ended.err
@@ -114,7 +112,7 @@ def test_the_proof_is_lost_behind_the_fence(requorum: Requorum, three: Cluster) 
     report = json.loads(done.out)
     assert report["bump"] == 1_000_000
     assert report["unproven"]
-    assert any("is not proven" in warning for warning in report["warnings"])
+    assert "loss-unproven" in warning_codes(report)
 
 
 def _source(requorum: Requorum, run: str) -> str:
@@ -229,7 +227,8 @@ class TestOneCluster:
         """Revision and hash are the same everywhere, and still nothing is well."""
         answer = json.loads(requorum("check", "-i", three_of_one.inventory, "-o", "json", code=1, answers=True).out)
         assert any("one member id" in finding["text"] for finding in answer["findings"])
-        assert not any("replace m" in finding["text"] for finding in answer["findings"])
+        assert "member-not-serving" not in finding_codes(answer)
+        assert lacks(json.dumps(answer["findings"]), "member replace")
 
     def test_another_peer_url(self, requorum: Requorum, three: Cluster) -> None:
         """A member whose configuration has another peer URL than its cluster knows: a warning with the command."""
@@ -252,13 +251,12 @@ class TestOneCluster:
         for member in back:
             shutil.rmtree(member.data_dir)
         _found_again(three, back)
-        ended = requorum("check", "-i", three.inventory, code=1, answers=True)
-        text = said(ended.out)
-        assert "keep m1's disk" in text
-        assert "replace m1" not in text
+        report = requorum.json("check", "-i", three.inventory, code=1, answers=True)
+        assert "stopped-disk-ahead" in finding_codes(report, "danger", "m1")
+        assert lacks(json.dumps(report["findings"]), "(never restore one)")
+        assert lacks(json.dumps(report["findings"]), "member replace")
         for words in (("plan",), ("member", "replace", "m1", *three.yes)):
-            refused = requorum(*words, "-i", three.inventory, code=4)
-            assert "keep m1's disk" in refused.err
+            refused = requorum.fails("stopped-disk-ahead", *words, "-i", three.inventory)
             assert "requorum fence" in refused.hint
 
 
@@ -270,7 +268,7 @@ def _found_again(three: Cluster, members: list[Member]) -> None:
     def writes() -> bool:
         try:
             client.call("/v3/kv/put", key=b64("/new"), value=b64("x"))
-        except Exception:
+        except NoAnswer:
             return False
         return True
 
@@ -294,7 +292,7 @@ class TestASourceThatIsNamed:
             ended = requorum("plan", "-i", three.inventory, code=4)
             assert "--source" in ended.hint
             assert known[0] in ended.hint
-            assert "leave" not in ended.hint
+            assert lacks(ended.hint, "leave")
         name = shown["verdict"]["cluster"]
         named = ("--source", known[0], "--yes", "--confirm", name)
         done = requorum("recover", "-i", three.inventory, *named, "-o", "json", code=3)
@@ -318,8 +316,7 @@ def test_a_disk_that_may_not_be_read_is_not_nothing(requorum: Requorum, one: Clu
     shutil.rmtree(one.data / "member" / "wal")
     raw = one.db.read_bytes()
     one.db.write_bytes(bytes(8192) + raw[8192:])
-    ended = requorum("plan", "-i", one.inventory, code=4)
-    assert "could be read" in ended.err
+    ended = requorum.fails("disks-not-read", "plan", "-i", one.inventory)
     assert "--snapshot" in ended.hint
 
 
@@ -329,14 +326,14 @@ def test_a_revision_that_was_served(requorum: Requorum, one: Cluster) -> None:
     clusters.spoil_log(one.first)
     plan = json.loads(requorum("plan", "-i", one.inventory, "--seen-revision", 5000, "-o", "json", code=0).out)
     assert plan["seen_revision"] == 5000
-    assert plan["warnings"]
+    assert "seen-revision-lost" in warning_codes(plan)
     out = one.root / "out.db"
     words = ("rebuild", one.data, "-o", out, "--etcd-dir", one.etcd_dir, "--seen-revision", 5000)
     assert requorum(*words, "--format", "json", code=3).out
     done = requorum("recover", "-i", one.inventory, *one.yes, "--seen-revision", 5000, code=3)
     assert "5000" in done.out
-    ended = requorum("check", "-i", one.inventory, "--seen-revision", 1 << 40, code=1, answers=True)
-    assert "was served once" in said(ended.out)
+    report = requorum.json("check", "-i", one.inventory, "--seen-revision", 1 << 40, code=1, answers=True)
+    assert "revision-ahead" in finding_codes(report, "danger")
 
 
 class TestTheRecordsOfEveryDisk:
@@ -378,8 +375,7 @@ class TestTheRecordsOfEveryDisk:
         (programs / "etcdutl").chmod(0o755)
         three.inventory.write_text(three.inventory.read_text().replace(str(three.etcd_dir), str(programs)))
         configs = three.configs()
-        ended = requorum("recover", "-i", three.inventory, *three.yes, code=4)
-        assert "does not hold what other disks hold" in said(ended.err)
+        ended = requorum.fails("source-differs", "recover", "-i", three.inventory, *three.yes)
         assert f"{other.name}'s db: the records of revisions" in said(ended.err)
         assert "no member's data was changed" in said(ended.err)
         requorum("rollback", requorum.run_name(), *three.yes, code=0)
@@ -388,11 +384,12 @@ class TestTheRecordsOfEveryDisk:
     @pytest.mark.etcd
     def test_rebuild_says_so(self, requorum: Requorum, three: Cluster, tmp_path: Path) -> None:
         """The same for copied dirs."""
+        before = three.disks()
         words = ("rebuild", *(member.data_dir for member in three.members), "-o", tmp_path / "out.db", "--etcd-dir")
         answer = json.loads(requorum(*words, three.etcd_dir, "--format", "json", code=0).out)
         assert len(answer["audit"]["agree"]) == 3
         assert not answer["audit"]["differ"]
-        assert wreck.fingerprint(three.data)
+        assert three.disks() == before
 
     def test_one_that_holds_something_else(self, three: Cluster) -> None:
         """One value is another: which member, and where, is told; nothing is told where a compaction explains it."""
@@ -459,7 +456,7 @@ class TestTheRecordsOfEveryDisk:
         given = ("-i", one.inventory, "--snapshot", one.saved)
         before = one.disks()
         for command in (("plan",), ("recover", *one.yes)):
-            assert "of another life of this cluster" in requorum(*command, *given, code=4).err
+            requorum.fails("undecided", *command, *given)
         assert one.disks() == before
         plan = json.loads(requorum("plan", *given, "--source", f"snapshot {one.saved}", "-o", "json", code=0).out)
         name = ("--yes", "--confirm", plan["cluster"])

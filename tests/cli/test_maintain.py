@@ -18,7 +18,7 @@ from requorum.rehearsal import cluster, damage
 from requorum.rehearsal.gateway import b64
 
 from .clusters import Cluster
-from .process import Requorum, argv, wait_until
+from .process import Requorum, argv, wait_until, warning_codes
 from .test_alarms import MOST, QUOTA, Make, fill, made, put, raise_alarm, type_what_it_says
 from .test_off_switch import change_members, do, id_of, named, replace_by_hand, written
 
@@ -55,7 +55,7 @@ def test_history_fills_the_quota(version: str, requorum: Requorum, made: Make) -
     assert keys == {"(other keys)": 10, "pods": 1, "nodes": 1, "certificates.cert-manager.io": 1}
     assert (report["alarms"], report["alarms_left"], full.revision()) == (["NOSPACE"], [], revision)
     assert len(report["done"]) == 4
-    assert all(one["after"] < one["before"] / 2 for one in report["done"][1:])
+    assert {one["after"] < one["before"] / 2 for one in report["done"][1:]} == {True}
     if term(full) == before:  # on a loaded machine another may have been elected meanwhile
         assert report["done"][-1]["action"] == next(
             f"defragment {db['member']}" for db in report["dbs"] if db["leader"]
@@ -84,7 +84,7 @@ def test_a_learner_comes_first(requorum: Requorum, made: Make) -> None:
     """It is asked nothing about the cluster, and who cannot make room on it says so."""
     live = written(made(0, 0))
     replace_by_hand(live, live.first, "--learner")
-    assert "m1 is a learner" in do(requorum, live, "maintain", code=3)["warnings"][0]
+    assert warning_codes(do(requorum, live, "maintain", code=3))[0] == "learner"
     do(requorum, live, "shutdown", code=3)
     do(requorum, live, "startup")
 

@@ -21,12 +21,14 @@ from requorum.rehearsal import audit, cluster, damage
 from requorum.rehearsal.cluster import Member
 from requorum.rehearsal.gateway import NoAnswer
 from requorum.rehearsal.load import Load
+from tests.limits import patient
 
 from . import clusters
 from .clusters import Cluster
-from .process import Requorum, wait_until
+from .process import Requorum, wait_until, warning_codes
 from .terminal import Ask, dialogue
 from .test_alarms import Make, made, put
+from .wording import lacks
 
 pytestmark = pytest.mark.etcd
 
@@ -135,26 +137,41 @@ def test_off_and_on(version: str, requorum: Requorum, made: Make) -> None:
 
 @pytest.mark.slow
 def test_a_writer_that_cannot_be_shut_out(requorum: Requorum, live: Cluster) -> None:
-    """It is said, and none of its acknowledged writes is lost."""
-    urls = {member.name: member.client_url for member in live.members}
+    """It is reported, and none of its acknowledged writes is lost."""
+    urls, inventory = {member.name: member.client_url for member in live.members}, live.inventory.read_text()
+    live.inventory.write_text(inventory.replace(str(live.etcd_dir), str(_binaries_that_write(live))))
     load = Load([*urls.values()], writers=2, seed=1)
     load.start()
     try:
-        for _ in range(3):  # a loaded machine may hold the writers up just while it is listened for them
-            child = requorum.start("shutdown", "-i", live.inventory, *live.yes, "-o", "json")
-            report = json.loads(child.communicate(timeout=300)[0])
-            if said := "a client wrote until etcd stopped" in " ".join(report["warnings"]):
-                break
-            do(requorum, live, "startup")
+        load.wait_for(10, patient(30))
+        report = do(requorum, live, "shutdown", code=3)
     finally:
         load.stop()
-    assert (said, child.returncode) == (True, 3)
+    live.inventory.write_text(inventory)
+    assert "client-still-writing" in warning_codes(report)
     ends = {disk["index"] for disk in report["certificate"]["disks"]}
     assert bool(report["certificate"]["doubts"]) == (len(ends) > 1)
     do(requorum, live, "startup")
     found = audit.audit(load.operations, urls)
     assert found.acknowledged
     assert not found.lost
+
+
+def _binaries_that_write(live: Cluster) -> Path:
+    """Return binaries whose etcdctl writes a key before each status request.
+
+    Ordinary writers can stall for seconds after a leader change, and the cluster would then look quiet.
+    """
+    directory, etcdctl = live.root / "binaries", live.etcd_dir / "etcdctl"
+    directory.mkdir()
+    for name in ("etcd", "etcdutl"):
+        (directory / name).symlink_to(live.etcd_dir / name)
+    write = f"{etcdctl} --endpoints={live.first.client_url} --command-timeout=2s put /late x >/dev/null 2>&1"
+    (directory / "etcdctl").write_text(
+        f'#!/bin/sh\ncase "$*" in *"endpoint status"*) {write};; esac\nexec {etcdctl} "$@"\n'
+    )
+    (directory / "etcdctl").chmod(0o755)
+    return directory
 
 
 def _anothers(live: Cluster) -> None:
@@ -180,7 +197,8 @@ def test_a_disk_changes_while_it_is_off(said: str, requorum: Requorum, live: Clu
     CHANGES[said](live)
     output = refused(requorum, live)
     assert f"m1: {said}" in output
-    assert ("requorum recover" in output, "mixed up" in output) == (True, False)
+    assert "requorum recover" in output
+    assert lacks(output, "mixed up")
     child = requorum.start("recover", "-i", live.inventory, *live.yes)
     _, err = child.communicate(timeout=300)
     assert child.returncode in (0, 3), err
@@ -199,7 +217,7 @@ def test_two_disks_are_mixed_up(requorum: Requorum, live: Cluster, tmp_path: Pat
     do(requorum, live, "shutdown")
     swap()
     assert "hint: disks are mixed up (m1 has m2's, m2 has m1's): put each back" in refused(requorum, live)
-    assert "there is no power-off certificate" not in refused(requorum, live, "--force")
+    assert lacks(refused(requorum, live, "--force"), "there is no power-off certificate")
     swap()
     assert do(requorum, live, "startup")["as_certified"]
 
@@ -215,7 +233,7 @@ def test_every_disk_is_set_back(requorum: Requorum, live: Cluster, tmp_path: Pat
     (tmp_path / "then").rename(live.root)
     output = refused(requorum, live)
     assert "its log ends at entry" in output
-    assert "no write lost" not in output
+    assert lacks(output, "no write lost")
     do(requorum, live, "shutdown", "--force", code=3)
     assert "its log ends at entry" in refused(requorum, live), "a second certificate does not make them good"
     assert not do(requorum, live, "startup", "--force")["as_certified"]
@@ -291,7 +309,7 @@ def test_a_cluster_with_users(requorum: Requorum, live: Cluster) -> None:
     live.call("/v3/auth/enable")
     assert "--force" in do(requorum, live, "shutdown", code=4)
     assert len(do(requorum, live, "shutdown", "--force", code=3)["certificate"]["disks"]) == 3
-    assert "not compared" in do(requorum, live, "startup", code=3)["warnings"][0]
+    assert "members-not-compared" in warning_codes(do(requorum, live, "startup", code=3))
     assert len(running(live)) == 3
 
 
@@ -319,9 +337,8 @@ def test_what_is_under_way(requorum: Requorum, made: Make) -> None:
     processes.stop_holders([live.members[2].data_dir])
     live.running += cluster.start(live.members[2:], etcds.folder_of("3.5.30"))
     change_members(live, live.first, "already exists", "add", "m4", "--learner", "--peer-urls=http://127.0.0.1:1")
-    said = " ".join(do(requorum, live, "shutdown", "--dry-run", code=3)["warnings"])
-    assert "a member change is under way" in said
-    assert "the members run etcd 3.5.21, 3.5.30" in said
+    codes = warning_codes(do(requorum, live, "shutdown", "--dry-run", code=3))
+    assert {"member-change-in-progress", "upgrade-in-progress"} <= {*codes}
 
 
 @pytest.mark.slow
@@ -491,4 +508,4 @@ def test_a_startup_is_killed(kind: str, event: str, requorum: Requorum, live: Cl
     (run,) = requorum.state.glob("runs/*-on")
     do(requorum, live, "resume", run.name)
     assert (live.revision(), len(running(live))) == (revision, 3)
-    assert "stopped or running" not in requorum("runs", code=0).out
+    assert {row["state"].partition(" by ")[0] for row in requorum.json("runs")["runs"]} <= {"finished", "taken over"}

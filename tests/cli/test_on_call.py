@@ -11,6 +11,7 @@ from . import clusters
 from .clusters import Cluster
 from .process import Requorum
 from .terminal import dialogue
+from .wording import lacks
 
 pytestmark = [pytest.mark.etcd, pytest.mark.slow]
 
@@ -39,7 +40,7 @@ def test_a_host_that_does_not_answer(requorum: Requorum, three: Cluster) -> None
     code, shown = dialogue(requorum, words, ("certainly powered off", ""))
     assert (code, (three.disks(), three.configs())) == (4, before)
     assert "m3: not reached: ssh" in shown
-    assert "no db" not in shown
+    assert lacks(shown, "no db")
     code, shown = dialogue(
         requorum, words, ("certainly powered off", "y"), ("Recover the", "y"), *consent(three.confirm)
     )

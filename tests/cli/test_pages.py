@@ -30,7 +30,9 @@ BY_CHANCE = {
 @pytest.mark.parametrize("name", disasters.DISASTERS)
 def test_a_disaster(name: str) -> None:
     """It ends with the same exit codes, no write is lost, and the same words are seen."""
-    for path, now in disasters.pages(name, etcds.folder_of(pages.ETCD)):
+    made = [*disasters.pages(name, etcds.folder_of(pages.ETCD))]
+    assert made
+    for path, now in made:
         kept = (DOCS / path).read_text()
         assert disasters.prose(now) == disasters.prose(kept), f"./dev docs {name}"
         assert wording(now) ^ wording(kept) <= BY_CHANCE, f"./dev docs {name}\n{now}"

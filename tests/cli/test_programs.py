@@ -4,10 +4,21 @@ from pathlib import Path
 
 import pytest
 
+from lab import etcds
+from tests.fixtures import archive, store
+
+from . import clusters
 from .clusters import Cluster
-from .process import Requorum
+from .process import Requorum, warning_codes
 
 NAMES = ("etcd", "etcdctl", "etcdutl")
+
+
+@pytest.fixture(scope="module")
+def crashed_one(tmp_path_factory: pytest.TempPathFactory) -> Cluster:
+    """The stored cluster of one that etcd 3.5 wrote, whichever etcd the tests run on."""
+    root = tmp_path_factory.mktemp("solo") / "cluster"
+    return clusters.of(archive.unpack(store.path_of("solo", "3.5"), root, etcds.for_tests()), "solo")
 
 
 def _programs(folder: Path, **scripts: str) -> Path:
@@ -41,11 +52,10 @@ def test_another_minor_version(requorum: Requorum, one: Cluster, tmp_path: Path)
     before = one.disks()
     for version in ("3.4.35", "3.7.1"):
         folder = _programs(tmp_path / version, **dict.fromkeys(NAMES, _says(version)))
-        ended = requorum("plan", "-i", one.inventory, "--etcd-dir", folder, code=4)
-        assert "another minor version" in ended.err
+        ended = requorum.fails("version-mismatch", "plan", "-i", one.inventory, "--etcd-dir", folder)
         assert "of 3.5" in ended.hint
     folder = _programs(tmp_path / "3.6.1", **dict.fromkeys(NAMES, _says("3.6.1")))
-    assert "own upgrade" in requorum("plan", "-i", one.inventory, "--etcd-dir", folder, code=0).out
+    assert "minor-upgrade" in warning_codes(requorum.json("plan", "-i", one.inventory, "--etcd-dir", folder))
     mixed = _programs(tmp_path / "mixed", **dict.fromkeys(NAMES, _says("3.5.30")) | {"etcdutl": _says("3.6.1")})
     assert "one minor version" in requorum("plan", "-i", one.inventory, "--etcd-dir", mixed, code=1).hint
     assert one.disks() == before
@@ -54,7 +64,7 @@ def test_another_minor_version(requorum: Requorum, one: Cluster, tmp_path: Path)
 def test_rebuild_with_another_minor_version(requorum: Requorum, one: Cluster, tmp_path: Path) -> None:
     """``rebuild`` is held to the same rule as ``plan``."""
     folder = _programs(tmp_path / "programs", **dict.fromkeys(NAMES, _says("3.4.35")))
-    requorum("rebuild", one.data, "-o", tmp_path / "out.db", "--etcd-dir", folder, code=4)
+    requorum.fails("version-mismatch", "rebuild", one.data, "-o", tmp_path / "out.db", "--etcd-dir", folder)
     assert not (tmp_path / "out.db").exists()
 
 

@@ -14,6 +14,7 @@ from requorum.rehearsal.gateway import Gateway
 from . import clusters
 from .clusters import Cluster
 from .process import Requorum
+from .wording import lacks
 
 pytestmark = [pytest.mark.root, pytest.mark.etcd]
 
@@ -68,7 +69,7 @@ def test_too_few_are_left(requorum: Requorum, three: Cluster) -> None:
     """Two of three that nobody fences could go on by themselves."""
     clusters.spoil_log(three.first)
     out = [word for member in three.members[1:] for word in ("--without", member.name)]
-    assert "too few members" in requorum("plan", "-i", three.inventory, *out, code=4).err
+    requorum.fails("too-few-members", "plan", "-i", three.inventory, *out)
     assert "no surveyed member" in requorum("plan", "-i", three.inventory, "--without", "m9", code=2).err
 
 
@@ -83,4 +84,4 @@ def test_it_is_replaced(requorum: Requorum, three: Cluster) -> None:
     ended = requorum("member", "replace", sick.name, "-i", three.inventory, *three.yes, code=1)
     assert "Read-only file system" in ended.err
     assert "mend the disk" in ended.hint
-    assert "--without" not in ended.err
+    assert lacks(ended.err, "--without")

@@ -11,6 +11,7 @@ from requorum.rehearsal import cluster, damage, wreck
 from . import clusters
 from .clusters import Cluster
 from .process import Requorum
+from .wording import lacks
 
 pytestmark = pytest.mark.etcd
 
@@ -27,7 +28,7 @@ def test_members_that_differ(requorum: Requorum, three: Cluster) -> None:
     three.running += cluster.start([other], three.etcd_dir)
     ended = requorum("resume", requorum.run_name(), *three.yes, code=3)
     assert "the members differ" in ended.out
-    assert "every member is at revision" not in ended.out
+    assert lacks(ended.out, "every member is at revision")
     assert not list(three.root.glob("m*/data.requorum/lock.json"))
     requorum("fence", "-i", three.inventory, *three.yes, code=0)
     ended = requorum("recover", "-i", three.inventory, *three.yes, code=3)

@@ -19,6 +19,7 @@ from tests.limits import patient
 
 from .clusters import Cluster
 from .process import Requorum, wait_until
+from .wording import lacks
 
 pytestmark = pytest.mark.etcd
 
@@ -71,8 +72,7 @@ def test_what_only_a_stopped_disk_holds(requorum: Requorum, three: Cluster, forg
     assert living["rule"] == ("B" if forgotten else "E"), living["summary"]
     if forgotten:
         assert "m3's disk holds at most" in living["summary"]
-        ended = requorum("member", "replace", "m3", "-i", three.inventory, *three.yes, code=4)
-        assert "keep m3's disk: it holds at most" in ended.err
+        requorum.fails("stopped-disk-ahead", "member", "replace", "m3", "-i", three.inventory, *three.yes)
     three.kill()
     dead = _verdict(requorum, three, "--verify")
     assert dead["rule"] == ("H" if forgotten else "I"), dead["proof"][0]
@@ -128,5 +128,5 @@ def test_what_an_old_disk_holds_of_before_a_restore(requorum: Requorum, three: C
     _forget_the_beginning(three, first)
     _write(three, 2, "since/", since)
     dead = _verdict(requorum, three, "--verify")
-    assert "no write lost" not in dead["summary"]
+    assert lacks(dead["summary"], "no write lost")
     assert "m3" in json.dumps([dead["summary"], dead["findings"]]), dead["summary"]

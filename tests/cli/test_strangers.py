@@ -18,7 +18,7 @@ from tests.limits import patient
 
 from . import clusters
 from .clusters import Cluster
-from .process import Requorum, wait_until
+from .process import Requorum, finding_codes, wait_until, warning_codes
 
 
 def _said(text: str) -> str:
@@ -78,6 +78,7 @@ def test_an_impostor(requorum: Requorum, three: Cluster) -> None:
 def test_a_foreign_cluster_id(requorum: Requorum, three: Cluster) -> None:
     """A disk of another cluster of three is not counted either."""
     _bootstrap(three, initial_cluster_token="another")
+    assert "other-cluster" in finding_codes(requorum.json("survey", "-i", three.inventory), subject="m3")
     for command in ("survey", "plan"):
         output = _said(requorum(command, "-i", three.inventory, code=0).out)
         assert "m3: not counted: its log belongs to another cluster" in output
@@ -90,8 +91,7 @@ def test_disks_of_different_clusters(requorum: Requorum, three: Cluster, tmp_pat
     dirs = [member.data_dir for member in three.members[1:]]
     assert "verdict: undecided" in requorum("survey", *dirs, code=0).out
     before = three.disks()
-    ended = requorum("rebuild", *dirs, "-o", tmp_path / "out.db", "--etcd-dir", three.etcd_dir, code=4)
-    assert "different clusters" in ended.err
+    ended = requorum.fails("undecided", "rebuild", *dirs, "-o", tmp_path / "out.db", "--etcd-dir", three.etcd_dir)
     assert ended.hint
     assert not (tmp_path / "out.db").exists()
     assert before == three.disks()
@@ -100,8 +100,9 @@ def test_disks_of_different_clusters(requorum: Requorum, three: Cluster, tmp_pat
 def test_a_snapshot_of_other_peers(requorum: Requorum, one: Cluster, three: Cluster) -> None:
     """A snapshot of another cluster is refused, although nothing else is left."""
     wreck.lose_disk(one.first)
-    ended = requorum("recover", "-i", one.inventory, "--snapshot", three.saved, *one.yes, code=4)
-    assert "it was taken from other members" in ended.err
+    ended = requorum.fails(
+        "snapshot-other-cluster", "recover", "-i", one.inventory, "--snapshot", three.saved, *one.yes
+    )
     assert "a snapshot of this cluster" in ended.hint
     assert not one.data.exists()
 
@@ -109,9 +110,9 @@ def test_a_snapshot_of_other_peers(requorum: Requorum, one: Cluster, three: Clus
 def test_the_swallow_trap(requorum: Requorum, one: Cluster) -> None:
     """A log cut below the db's index looks clean; etcd would swallow writes on it, so the db alone is rebuilt from."""
     clusters.cut_log_below_db(one.first)
-    output = _said(requorum("survey", one.data, code=0).out)
-    assert "danger: data: must not start as it is: it would swallow writes" in output
-    assert "verdict: rebuild" in output
+    report = requorum.json("survey", one.data)
+    assert "db-ahead-of-wal" in finding_codes(report, "danger")
+    assert report["verdict"]["kind"] == "rebuild"
     assert "rebuild from m1: bare db" in _said(requorum("plan", "-i", one.inventory, code=0).out)
 
 
@@ -148,7 +149,8 @@ def test_the_founder_founds_the_cluster_again(requorum: Requorum, etcd_dir: Path
         output = _said(requorum("survey", "-i", grown.inventory, "--verify", code=0).out)
         assert "start m2, m3, but not m1 loss: no write lost" in output
         assert "begun anew" in output
-        assert "altered" not in output
+        members = requorum.json("survey", "-i", grown.inventory, "--verify")["survey"]["members"]
+        assert "altered" not in [member["db"]["footing"].get("kind") for member in members]
 
 
 def _asked_alone(grown: Cluster, entries: int) -> None:
@@ -189,7 +191,7 @@ def test_a_member_started_after_its_log_was_gone(requorum: Requorum, one: Cluste
     assert "verdict: rebuild" in output
     assert one.disks() == before
     nameless = "--yes", "--confirm", "solo-00000000"  # what the new log says of its cluster counts for nothing
-    assert "not proven" in _said(requorum("recover", "-i", one.inventory, *nameless, code=3).out)
+    assert "loss-unproven" in warning_codes(requorum.json("recover", "-i", one.inventory, *nameless, code=3))
     assert one.revision() > 100
 
 
@@ -217,13 +219,13 @@ def test_users_and_roles(requorum: Requorum, with_users: Cluster, tmp_path: Path
     """With authentication in force nothing could be proven: refused before anything is begun, and said why. A snapshot is made
     all the same, with the users in it, for who restores it by hand."""
     before = with_users.disks(), with_users.configs()
-    assert "users and roles are in force" in _said(requorum("survey", with_users.data, code=0).out)
+    assert requorum.json("survey", with_users.data)["verdict"]["refusal_code"] == "auth-enabled"
     out = tmp_path / "out.db"
     for words in (
         ("plan", "-i", with_users.inventory),
         ("recover", "-i", with_users.inventory, *with_users.yes),
     ):
-        assert "users and roles are in force" in requorum(*words, code=4).err
+        requorum.fails("auth-enabled", *words)
     requorum("rebuild", with_users.data, "-o", out, "--etcd-dir", with_users.etcd_dir, code=0)
     assert dbfile.read_facts(str(out)).auth_enabled
     assert before == (with_users.disks(), with_users.configs())
@@ -234,10 +236,10 @@ def test_members_that_were_not_surveyed(requorum: Requorum, three: Cluster) -> N
     lines = three.inventory.read_text().split("  m2:")[0]
     three.inventory.write_text(lines)
     before = three.disks()
-    ended = requorum("plan", "-i", three.inventory, code=4)
+    ended = requorum.fails("member-not-surveyed", "plan", "-i", three.inventory)
     assert "m2, m3 voted in this cluster" in ended.err
     assert "--powered-off" in ended.hint
-    requorum("plan", "-i", three.inventory, "--powered-off", "m2", code=4)
+    requorum.fails("member-not-surveyed", "plan", "-i", three.inventory, "--powered-off", "m2")
     requorum("plan", "-i", three.inventory, "--powered-off", "m2", "--powered-off", "m3", code=0)
     assert three.disks() == before
 
@@ -247,7 +249,7 @@ def test_a_powered_off_member_that_answers(requorum: Requorum, three: Cluster) -
     """A client or peer port that answers overrides --powered-off."""
     three.inventory.write_text(three.inventory.read_text().split("  m2:")[0])
     _start_alone(three, three.members[1])
-    requorum("plan", "-i", three.inventory, "--powered-off", "m2", "--powered-off", "m3", code=4)
+    requorum.fails("member-running", "plan", "-i", three.inventory, "--powered-off", "m2", "--powered-off", "m3")
 
 
 def _start_alone(three: Cluster, member: Member) -> None:

@@ -12,6 +12,7 @@ from requorum.rehearsal import wreck
 
 from .process import Requorum
 from .test_begun_before import NAMES, YES, Left
+from .wording import lacks
 
 pytestmark = [pytest.mark.versions, pytest.mark.etcd]
 
@@ -87,10 +88,10 @@ def test_one_host_offers_a_plan(left: Left, elsewhere: Requorum, tmp_path: Path,
     plan["run"] = evil
     (left.work("m1").parent / evil / "plan.json").write_text(json.dumps(plan))
     words = () if command == "evidence" else YES[:3]
-    ended = elsewhere(command, evil, "-i", left.root / "inventory.yaml", *words, code=4)
+    ended = elsewhere.fails("plan-copies-differ", command, evil, "-i", left.root / "inventory.yaml", *words)
     assert "1 of 3 hosts have the same plan" in ended.err
     assert "requorum recover begins a new one" in ended.hint
-    assert "lock.json" not in ended.hint
+    assert lacks(ended.hint, "lock.json")
     assert not proof.exists()
     assert not list(elsewhere.state.glob("runs/*"))
 

@@ -37,7 +37,7 @@ def test_a_run_that_was_refused_by_a_lock_can_be_cleaned_up(requorum: Requorum, 
     (work / "lock.json").write_text('{"run": "x", "holder": "ann@elsewhere", "pid": 7}')
     requorum("recover", "-i", one.inventory, *one.yes, code=8)
     (work / "lock.json").unlink()
-    assert "stopped or running" not in requorum("runs", code=0).out
+    assert requorum.json("runs")["runs"] == []
 
 
 @pytest.mark.etcd
@@ -49,7 +49,7 @@ def test_a_plan_whose_disks_were_written_to(requorum: Requorum, one: Cluster) ->
     for n in range(3):
         one.call("/v3/kv/put", key=b64(f"/more/{n}"), value=b64("x"))
     one.kill()
-    _refused(requorum, one, saved)
+    _refused(requorum, one, saved, "plan-outdated")
 
 
 def test_a_plan_whose_disks_were_damaged_since(requorum: Requorum, one: Cluster) -> None:
@@ -57,13 +57,12 @@ def test_a_plan_whose_disks_were_damaged_since(requorum: Requorum, one: Cluster)
     saved = requorum.state / "plan.json"
     requorum("plan", "-i", one.inventory, "--save", saved, code=0)
     clusters.cut_log_below_db(one.first)
-    _refused(requorum, one, saved)
+    _refused(requorum, one, saved, "plan-weaker")
 
 
-def _refused(requorum: Requorum, cluster: Cluster, saved: Path) -> None:
+def _refused(requorum: Requorum, cluster: Cluster, saved: Path, error: str) -> None:
     before, configs = cluster.disks(), cluster.configs()
-    ended = requorum("recover", "--plan", saved, *cluster.yes, code=4)
-    assert "the cluster has changed since" in ended.err
+    ended = requorum.fails(error, "recover", "--plan", saved, *cluster.yes)
     assert "requorum plan" in ended.hint
     assert (cluster.disks(), cluster.configs()) == (before, configs)
     assert not (requorum.state / "runs").exists()
@@ -75,5 +74,5 @@ def test_a_plan_that_was_carried_out_already(requorum: Requorum, one: Cluster) -
     saved = requorum.state / "plan.json"
     requorum("plan", "-i", one.inventory, "--save", saved, code=0)
     requorum("recover", "--plan", saved, *one.yes, code=0)
-    assert "the cluster has changed since" in requorum("recover", "--plan", saved, *one.yes, code=4).err
+    requorum.fails("plan-outdated", "recover", "--plan", saved, *one.yes)
     assert one.revision() > 100

@@ -9,7 +9,7 @@ from requorum.rehearsal.gateway import Gateway
 
 from . import clusters
 from .clusters import Cluster
-from .process import Requorum
+from .process import Requorum, warning_codes
 
 pytestmark = [pytest.mark.versions, pytest.mark.etcd, pytest.mark.timeout(600)]
 
@@ -23,8 +23,7 @@ def next_etcd_dir() -> Path:
 def test_sound_disks_start_as_they_are(requorum: Requorum, three: Cluster, next_etcd_dir: Path) -> None:
     """etcd's own upgrade: carried through, with a warning, and nothing lost."""
     words = ("-i", three.inventory, "--etcd-dir", next_etcd_dir)
-    ended = requorum("recover", *words, *three.yes, code=3, seconds=200)
-    assert "own upgrade" in ended.out + ended.err
+    assert "minor-upgrade" in warning_codes(requorum.json("recover", *words, *three.yes, code=3))
     gateway = Gateway(three.first.client_url)
     try:
         assert gateway.revision() > 300
@@ -39,7 +38,9 @@ def test_a_rebuild_needs_the_programs_that_wrote_it(
     for member in three.members:
         clusters.spoil_log(member)
     before = three.disks()
-    ended = requorum("recover", "-i", three.inventory, "--etcd-dir", next_etcd_dir, *three.yes, code=4)
+    ended = requorum.fails(
+        "version-mismatch", "recover", "-i", three.inventory, "--etcd-dir", next_etcd_dir, *three.yes
+    )
     assert "m1 3.6.16" in ended.err
     assert "--etcd-dir DIR with etcd, etcdctl and etcdutl of 3.5" in ended.hint
     assert three.disks() == before

@@ -338,10 +338,11 @@ def test_python_3_8_would_do() -> None:
         timeout=60,
         check=False,
     )
+    assert "Minimum required versions" in done.stdout, done.stderr
     newer = [
         line
         for line in done.stdout.splitlines()
-        if " requires " in line and any(f"3.{n}" in line for n in (9, 10, 11, 12))
+        if " requires " in line and any(f"3.{n}" in line for n in range(9, 20))
     ]
     assert [
         line for line in newer if "dataclass(" not in line and "'slots'" not in line and "'kw_only'" not in line

@@ -147,7 +147,7 @@ def test_a_restored_db_beside_the_old_log(disks: Path, etcd_dir: Path, tmp_path:
         assert index - 16 <= db.applied_index <= index  # entries behind the last write may have written nothing
     else:
         assert db.footing.kind == "refuted"
-        assert all(source.last_resort for source in verdict.sources if source.id == "m1: bare db")
+        assert not [source.id for source in verdict.sources if source.db == str(target) and not source.last_resort]
 
 
 @pytest.mark.parametrize("index", [1 << 6, 100, 1 << 62])

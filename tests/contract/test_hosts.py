@@ -438,4 +438,5 @@ def test_copies_that_broke_off_at_different_bytes_go_on(folder: Path) -> None:
     digest = files.sha256_of(folder / "source")
     transfer.copy(Here(), str(folder / "source"), targets, digest, lambda name, done, _: told.append((name, done)))
     assert all((folder / name).read_bytes() == raw for name in arrived)
+    assert {name for name, _ in told} == {*arrived}
     assert all(done >= arrived[name] for name, done in told)

@@ -110,7 +110,7 @@ def test_writes_that_etcd_refused(alone: Callable[[Life], Member]) -> None:
     assert member.db.alarms
     assert member.db.revision == 41
     assert footing(member) in ("", "records"), member.db.footing
-    assert all(source.revision == 41 or not source.revision_exact for source in verdict_on(member).sources)
+    assert {source.revision == 41 or not source.revision_exact for source in verdict_on(member).sources} == {True}
 
 
 def restored(alone: Callable[[Life], Member], tmp_path: Path, etcd_dir: Path) -> Member:
@@ -152,7 +152,7 @@ def test_a_restored_log_does_not_tell_of_the_snapshot(
     assert footing(found) == "records"
     verdict = verdict_on(found)
     assert verdict.start is not None
-    assert all(source.revision >= 61 for source in verdict.sources)
+    assert min(source.revision for source in verdict.sources) >= 61
     (member.data_dir / "member/snap/db").unlink()
     assert not verdict_on(read(member)).sources
 

@@ -2,7 +2,6 @@
 
 import dataclasses
 import os
-import time
 from collections.abc import Iterable
 from itertools import islice
 from pathlib import Path
@@ -19,9 +18,11 @@ from requorum.etcdfiles.wal.waldir import Log
 from requorum.rehearsal import cluster, damage
 from requorum.rehearsal.gateway import Gateway, b64
 from requorum.survey import disks as reading
+from tests.cli.process import wait_until
 
 PUT, TOMBSTONE = 17, 18
 """How many bytes the key of such a record has."""
+ONE_QUICK = ["m1", *(pytest.param(name, marks=pytest.mark.slow) for name in ("m2", "m3"))]
 
 
 def log_of(data_dir: Path) -> Log:
@@ -106,7 +107,7 @@ def test_every_bit_of_a_delete(disks: Path) -> None:
     assert unseen(data_dir, range(at * 8, (at + len(key + value)) * 8)) == []
 
 
-@pytest.mark.parametrize("name", ["m1", "m2", "m3"])
+@pytest.mark.parametrize("name", ONE_QUICK)
 def test_entries_are_missing_in_between(disks: Path, name: str) -> None:
     """What they wrote is not called foreign; a value that was flipped far from them is, as ever."""
     data_dir = disks / name / "data"
@@ -155,7 +156,7 @@ def test_only_the_newest_records_are_in_question(crashed: Path, name: str) -> No
     assert not provenance.written_since(facts, none, facts.revision - 20), "a put is among them"
 
 
-@pytest.mark.parametrize("name", ["m1", "m2", "m3"])
+@pytest.mark.parametrize("name", ONE_QUICK)
 def test_a_log_that_does_not_reach_back(disks: Path, name: str) -> None:
     """What its first entries met nobody knows, and so whether guarded writes came about; what they left tells that they did."""
     data_dir = disks / name / "data"
@@ -197,7 +198,8 @@ def test_a_put_that_keeps_the_value(etcd_dir: Path, tmp_path: Path) -> None:
         etcd.call("/v3/kv/put", {"key": b64("kept"), "ignore_value": True})
         for number in range(3):
             etcd.call("/v3/kv/put", {"key": b64("last"), "value": b64(str(number))})
-        time.sleep(0.5)  # a db is saved every 0.1 s
+        db, revision = str(member.data_dir / "member/snap/db"), etcd.revision()
+        wait_until(lambda: dbfile.read_facts(db).revision == revision, "the db holds every write")
         etcd.close()
         cluster.kill_at_once(running)
     finally:

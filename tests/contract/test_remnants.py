@@ -164,7 +164,7 @@ def test_a_backup_of_another_life(lives: Callable[[Life], Path], tmp_path: Path)
     verdict = judged(young, Path(db_of(old)))
     assert (verdict.rule, verdict.kind) == ("H", values.UNDECIDED)
     assert "another life" in verdict.summary
-    assert not any(source.loss.known for source in verdict.sources if source.kind == values.SNAPSHOT)
+    assert [source.loss.known for source in verdict.sources if source.kind == values.SNAPSHOT] == [False]
 
 
 def test_nothing_of_the_disks_time_is_left(lives: Callable[[Life], Path]) -> None:

@@ -155,10 +155,10 @@ def test_a_bucket_under_another_name(made: Restored, tmp_path: Path) -> None:
     assert "missing" in changed(made, made.plain, b"authUsers", b"authUserz", tmp_path)
 
 
+@pytest.mark.versions
 def test_raised_to_another_revision(made: Restored, tmp_path: Path) -> None:
     """Clients would be given revisions a second time, or run out of them."""
-    if made.bumped is None:
-        return
+    assert made.bumped is not None, "this etcdutl has no --bump-revision"
     with Bolt(str(made.bumped / "member/snap/db")) as bolt:
         *_, last = bolt.items(restored._buckets(bolt)[b"key"])
         key = bytes(last.key)
@@ -231,6 +231,7 @@ def test_whatever_is_changed_in_it(made: Restored, scratch: Path, pick: st.DataO
         raise AssertionError(f"it was called right, and cannot be read: {err}") from err
 
 
+@pytest.mark.versions
 def test_the_last_write_was_a_transaction(made: Restored, tmp_path: Path) -> None:
     """Several records are of the last revision: the one that raises it comes behind them all, and is the first of its own."""
     if made.bumped is None:

@@ -20,8 +20,9 @@ from lab import walreaders
 from requorum.etcdfiles import checksum, messages, protowire
 from requorum.etcdfiles.messages import ConfState, Entry, HardState, SnapshotMark
 from requorum.etcdfiles.wal import scan, waldir
+from tests.fixtures import store
 
-SEEDS = random.SystemRandom()
+SEEDS = random.Random(store.SEED or 0)
 BATCH = 250
 SECONDS = 120
 NO_STATE, NO_SNAPSHOT = HardState(0, 0, 0), SnapshotMark(0, 0, None)

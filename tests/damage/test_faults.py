@@ -4,8 +4,8 @@ from pathlib import Path
 
 import pytest
 
+from lab import etcds
 from tests.damage import cases, faults, scene
-from tests.fixtures import store
 
 pytestmark = [pytest.mark.versions, pytest.mark.root, pytest.mark.etcd, pytest.mark.timeout(600)]
 
@@ -13,7 +13,7 @@ pytestmark = [pytest.mark.versions, pytest.mark.root, pytest.mark.etcd, pytest.m
 @pytest.fixture(scope="module")
 def killed(tmp_path_factory: pytest.TempPathFactory) -> cases.Killed:
     """A cluster of three, to be copied only."""
-    return faults.cluster_of("1", tmp_path_factory.mktemp("faults") / "killed", (store.VERSIONS["3.5"],))
+    return faults.cluster_of("1", tmp_path_factory.mktemp("faults") / "killed", (etcds.STABLE,))
 
 
 @pytest.mark.slow

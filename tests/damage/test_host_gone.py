@@ -10,13 +10,13 @@ from random import Random
 
 import pytest
 
+from lab import etcds
 from requorum.rehearsal import audit
 from tests.cli import originals
 from tests.cli.process import wait_until
 from tests.cli.typist import Typist, by_hand, commands
 from tests.damage import cases, faults, scene
 from tests.damage.scene import Scene
-from tests.fixtures import store
 
 pytestmark = [pytest.mark.versions, pytest.mark.root, pytest.mark.etcd, pytest.mark.timeout(600), pytest.mark.slow]
 
@@ -24,7 +24,7 @@ pytestmark = [pytest.mark.versions, pytest.mark.root, pytest.mark.etcd, pytest.m
 @pytest.fixture(scope="module")
 def killed(tmp_path_factory: pytest.TempPathFactory) -> cases.Killed:
     """A cluster of three, to be copied only."""
-    return faults.cluster_of("gone", tmp_path_factory.mktemp("gone") / "killed", (store.VERSIONS["3.5"],))
+    return faults.cluster_of("gone", tmp_path_factory.mktemp("gone") / "killed", (etcds.STABLE,))
 
 
 @pytest.fixture
@@ -79,9 +79,7 @@ def test_once_data_is_moved(rebuild: Scene, back: str) -> None:
     rebuild.hosts.boot("m3")
     typist = Typist(requorum, made.inventory, made.yes, backwards=False)
     typist.follow(replace)
-    assert all(command == replace for command in typist.typed), "\n".join(
-        typist.said
-    )  # once more for the new cluster's name
+    assert {*typist.typed} == {replace}, "\n".join(typist.said)  # once more for the new cluster's name
     audited(rebuild, "m1", "m2", "m3")
 
 

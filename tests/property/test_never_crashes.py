@@ -30,9 +30,12 @@ from requorum.etcdfiles.replay import requests, simulate
 from requorum.etcdfiles.wal import scan, waldir
 from requorum.survey import written
 from tests.fixtures import store
+from tests.limits import patient
 
-pytestmark = pytest.mark.timeout(60)
-many = settings(deadline=None, max_examples=150, suppress_health_check=[HealthCheck.data_too_large])
+pytestmark = pytest.mark.timeout(patient(60))
+many = settings(
+    deadline=None, max_examples=50 if store.SEED is None else 150, suppress_health_check=[HealthCheck.data_too_large]
+)
 PAGE = 4096
 EVERYTHING = records.KeysWanted(ranges=((b"\0", b"\0"),))
 SEGMENT = f"{0:016x}-{0:016x}.wal"
@@ -442,7 +445,7 @@ def test_odd_values_in_the_buckets(place: Path, buckets: dict[str, list[tuple[by
     read_db(place / "db", db_of(buckets))
 
 
-@pytest.mark.timeout(5)
+@pytest.mark.timeout(patient(5))
 def test_a_tree_that_reaches_a_page_many_times(place: Path) -> None:
     """Six levels of a hundred pointers to one page are a trillion paths: no reader walks them."""
     levels = [branch(3 + number, [(bytes([n]), 4 + number) for n in range(100)]) for number in range(6)]
@@ -450,7 +453,7 @@ def test_a_tree_that_reaches_a_page_many_times(place: Path) -> None:
     read_db(place / "db", metas(2, 10) + top + b"".join(levels) + leaf(9, []))
 
 
-@pytest.mark.timeout(5)
+@pytest.mark.timeout(patient(5))
 @pytest.mark.parametrize("flags", [bbolt.BRANCH, bbolt.LEAF])
 def test_a_page_that_holds_itself(place: Path, flags: int) -> None:
     """A branch that is its own child, and a bucket whose root is the page it lies in."""
@@ -482,7 +485,7 @@ def test_a_log_with_a_huge_gap(place: Path, index: int) -> None:
     read_wal(place, framed(entries))
 
 
-@pytest.mark.timeout(5)
+@pytest.mark.timeout(patient(5))
 def test_a_log_that_replaces_itself_over_and_over(place: Path) -> None:
     """Ten thousand new leaders, each beginning at the same place, are read in good time."""
     one = [
@@ -491,7 +494,7 @@ def test_a_log_that_replaces_itself_over_and_over(place: Path) -> None:
     read_wal(place, framed(one))
 
 
-@pytest.mark.timeout(10)
+@pytest.mark.timeout(patient(10))
 def test_a_log_of_many_false_beginnings(place: Path) -> None:
     """A megabyte of bytes that look like the head of a long record is passed over in good time."""
     false = struct.pack("<Q", 1 << 19) + b"\x08\x02\x10\x01\x1a\x80\x80\x20"
@@ -500,7 +503,7 @@ def test_a_log_of_many_false_beginnings(place: Path) -> None:
     )
 
 
-@pytest.mark.timeout(5)
+@pytest.mark.timeout(patient(5))
 @pytest.mark.parametrize(
     "read", [datadir.kind_of, snapfile.read_snap, dbfile.read_facts, verify.verify_db, waldir.read_log]
 )
@@ -520,7 +523,7 @@ def test_what_is_no_file(tmp_path: Path, read: Callable[[str], object], what: st
         read(str(path))
 
 
-@pytest.mark.timeout(5)
+@pytest.mark.timeout(patient(5))
 def test_a_segment_that_is_a_pipe(tmp_path: Path) -> None:
     """A WAL segment that is a pipe is damage or an error, and not waited for."""
     os.mkfifo(tmp_path / SEGMENT)

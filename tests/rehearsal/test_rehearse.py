@@ -121,13 +121,13 @@ def test_every_version(version: str, temp: Path) -> None:
 @pytest.mark.versions
 @pytest.mark.slow
 def test_a_fresh_machine(temp: Path) -> None:
-    """Without any etcd on the machine, the one that PyPI has is rehearsed on: several scenarios in one go, among them one
+    """Without --etcd-dir the etcd on the PATH is used, here the one from PyPI: several scenarios in one go, among them one
     whose restore would raise the revision, which its etcdutl cannot do."""
     chosen = [scenario for scenario in SCENARIOS if scenario.name in (DEFAULT, "power-cut", "from-snapshot")]
     argv = command(
         *(word for scenario in chosen for word in ("--scenario", scenario.name)), "-o", "json", etcd_dir=None
     )
-    env = {**os.environ, "PATH": "/usr/bin:/bin", "TMPDIR": str(temp)}
+    env = {**os.environ, "PATH": f"{etcds.folder_of(etcds.WHEEL)}:/usr/bin:/bin", "TMPDIR": str(temp)}
     done = subprocess.run(argv, capture_output=True, text=True, timeout=SECONDS, check=False, env=env)
     assert done.returncode == 0, done.stderr + done.stdout
     report = json.loads(done.stdout)
