@@ -79,6 +79,9 @@ def test_snapshot_and_confirmation_precede_any_change(third):
         ((serving(1), serving(2, live={"learner": True}), damaged(3)), "no-quorum"),
         ((serving(1, WITH_LEARNER), serving(2, WITH_LEARNER), damaged(3)), "learner-exists"),
         ((*QUORUM, stopped(3, 5000)), "stopped-disk-ahead"),
+        ((serving(1), serving(2, place=UNKNOWN), damaged(3)), "layout-unknown"),
+        ((serving(1), serving(2, config=UNKNOWN), damaged(3)), "config-unknown"),
+        ((serving(1), serving(2, deployment=UNKNOWN), damaged(3)), "deployment-unknown"),
         ((*QUORUM, unreachable(3)), "target-unusable"),
         ((*QUORUM, damaged(3, config=UNKNOWN)), "target-unusable"),
         ((*QUORUM, damaged(3, place=UNKNOWN)), "target-unusable"),
@@ -123,12 +126,29 @@ def test_another_host_replaces_a_member_that_is_powered_off(old):
         pytest.param(peers(1, 2), 0, id="already removed"),
         pytest.param(peers(1, 2, 3, learners=[3]), 3, id="its own learner"),
         pytest.param((*peers(1, 2), replace(peers(3)[0], name="")), 3, id="added but never started"),
+        pytest.param((*peers(1, 2), replace(peers(3, learners=[3])[0], name="")), 3, id="its unstarted learner"),
+        pytest.param((*peers(1, 2), replace(peers(3)[0], name="former")), 3, id="renamed"),
     ],
 )
 def test_replacement_completes_a_partial_member_change(listed, removed):
     plan = plan_for(serving(1, listed), serving(2, listed), damaged(3))
     assert plan.replaces == removed
     assert steps(plan) == [step for step in STEPS if removed or step != "remove member"]
+
+
+@pytest.mark.parametrize(
+    ("listed", "up", "down", "on"),
+    [
+        pytest.param((1, 2, 3, 4, 5), (1, 2, 5), (damaged(3), stopped(4)), "host4", id="host of a stopped voter"),
+        pytest.param((1, 2, 4), (1, 2), (stopped(4),), "host4", id="the same, and m3 was removed"),
+        pytest.param((1, 2, 4), (1, 2, 4), (damaged(3, config={"peer_urls": (url(2),)}),), "", id="copied URL"),
+        pytest.param((1, 2, 3), (1, 2), (damaged(3, config={"peer_urls": (url(2),)}),), "", id="copied URL, listed"),
+    ],
+)
+def test_no_other_member_is_removed_or_set_aside(listed, up, down, on):
+    with pytest.raises(RequorumError) as caught:
+        plan_for(*(serving(n, peers(*listed)) for n in up), *down, on=on)
+    assert (caught.value.code, caught.value.exit_code) == ("target-is-member", 4)
 
 
 def test_member_list_comes_from_any_member_that_reports_it():

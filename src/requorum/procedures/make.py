@@ -118,9 +118,17 @@ def _without_tools(survey: Survey) -> set[str]:
 
 
 def planned_member(evidence: MemberEvidence, role: str, why: str, survey: Survey, tools: str, run: str) -> PlanMember:
-    assert isinstance(evidence.config, MemberConfig)
-    assert not isinstance(evidence.deployment, Unknown)
-    assert not isinstance(evidence.place, Unknown)
+    """Describe a member for a plan; raises Refused if the survey could not tell how it is set up."""
+    hint = "fix the cause, check with requorum survey, then rerun the command"
+    if isinstance(evidence.config, Unknown):
+        text = f"{evidence.name}: its configuration cannot be read: {evidence.config.unknown}"
+        raise Refused(text, code="config-unknown", hint=hint)
+    if isinstance(evidence.deployment, Unknown):
+        text = f"{evidence.name}: how it is started is not known: {evidence.deployment.unknown}"
+        raise Refused(text, code="deployment-unknown", hint=hint)
+    if isinstance(evidence.place, Unknown):
+        text = f"{evidence.name}: its directories cannot be inspected: {evidence.place.unknown}"
+        raise Refused(text, code="layout-unknown", hint=hint)
     return PlanMember(
         name=evidence.name,
         host=evidence.host,

@@ -53,13 +53,13 @@ def replace_plan(
         plan = new_plan(survey, verdict, run, tools, tuple(members), tuple(powered_off))
         return _removal(replace(plan, least_revision=_revision(live)), old.name if old else lost, old, listed)
     target = _target(survey, name, on, listed)
+    old = old or _listed_under_another_name(survey, listed, target, name)
     _gate_quorum(listed, live, old, name)
     _gate(survey, listed, old, target, name, on, powered_off)
+    _gate_identity(listed, old, target, name)
     if refusal := hazards.coded_refusal(survey, [target]):
         raise Refused(refusal.text, code=refusal.code, hint=refusal.hint)
     assert isinstance(target.config, MemberConfig)
-    if old is None:
-        old = next((peer for peer in listed if set(peer.peer_urls) & set(target.config.peer_urls)), None)
     stay = [peer for peer in listed if peer is not old]
     urls = target.config.peer_urls
     joins = [f"{peer.name}={url}" for peer in stay for url in peer.peer_urls if peer.name]
@@ -233,6 +233,35 @@ def _target(survey: Survey, name: str, on: str, listed: Sequence[Peer]) -> Membe
             hint=f"known: {known}; a new host in its place: --with HOST",
         )
     return member
+
+
+def _listed_under_another_name(
+    survey: Survey, listed: Sequence[Peer], target: MemberEvidence, name: str
+) -> Peer | None:
+    """Find the member to replace by its peer URL: it may have been renamed, or added but never started.
+
+    A peer that another surveyed member accounts for is not that member: a copied configuration has its URL too.
+    """
+    others = [member for member in survey.members if member.name != name]
+    names = {member.name for member in others}
+    ids = {member.live.member_id for member in others if isinstance(member.live, LiveEvidence)}
+    urls = set(target.config.peer_urls) if isinstance(target.config, MemberConfig) else set()
+    return next(
+        (peer for peer in listed if urls & set(peer.peer_urls) and peer.name not in names and peer.id not in ids), None
+    )
+
+
+def _gate_identity(listed: Sequence[Peer], old: Peer | None, target: MemberEvidence, name: str) -> None:
+    """Refuse a target that is configured as a member that stays: the run would take its place and set its data aside."""
+    assert isinstance(target.config, MemberConfig)
+    for peer in listed:
+        if peer is not old and (peer.name == target.config.name or set(peer.peer_urls) & set(target.config.peer_urls)):
+            other = peer.name or f"{peer.id:x}"
+            raise Refused(
+                f"{target.host} cannot replace {name}: its configuration has the name or peer URL of the member {other}",
+                code="target-is-member",
+                hint=f"give the etcd on {target.host} its own name and peer URL, or choose another host with --with HOST",
+            )
 
 
 def why_down(survey: Survey, name: str) -> str:
