@@ -94,7 +94,8 @@ def prepare(everything: bool) -> None:
     """Download or build, once, what the integration tests need: etcd versions, root file systems and Kubernetes."""
     for version in etcds.VERSIONS if everything else etcds.IN_CI:
         etcds.folder_of(version)
-    labs = [Options(), Options(engine="podman"), Options(kubeadm=True)]
+    paired = str(etcds.folder_of(kubernetes.ETCD[kubernetes.VERSION]))
+    labs = [Options(), Options(engine="podman"), Options(kubeadm=True, etcd_dir=paired)]
     if everything:
         labs += [Options(engine="docker"), Options(clocks=True), Options(kubeadm=True, kubernetes=kubernetes.NEWEST)]
     if os.geteuid() == 0:

@@ -15,6 +15,7 @@ from lab import etcds
 from requorum.rehearsal import cluster
 from requorum.rehearsal.gateway import Gateway
 from tests.fixtures import store
+from tests.suites.plugin import all_quick
 
 settings.register_profile("fixed", derandomize=True, print_blob=True)
 settings.register_profile("fresh", derandomize=False, print_blob=True)
@@ -32,9 +33,9 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 
 
 @pytest.fixture(scope="session")
-def etcd_dir() -> Path:
-    """The directory with etcd, etcdctl and etcdutl: ``REQUORUM_TEST_ETCD_DIR``, else the etcd that the demo uses."""
-    return etcds.for_tests()
+def etcd_dir(request: pytest.FixtureRequest) -> Path:
+    """The directory with etcd, etcdctl and etcdutl, for tests that ask for no particular version."""
+    return etcds.for_tests(quick=all_quick(request.session))
 
 
 @pytest.fixture(scope="session")

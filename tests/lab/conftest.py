@@ -9,7 +9,6 @@ import pytest
 
 from lab import etcds, kubernetes
 from lab.lab import Lab
-from lab.options import Options
 
 from .world import World
 
@@ -22,7 +21,7 @@ KUBERNETES = [
 
 
 @pytest.fixture
-def up(request: pytest.FixtureRequest, tmp_path: Path, etcd_dir: Path) -> Iterator[Callable[..., World]]:
+def up(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Callable[..., World]]:
     """``up(**options)``: a lab of its own with those options; removed when the test ends, however it ends."""
     module = request.module.__name__.rpartition(".")[2].removeprefix("test_").replace("_", "-")
     name = f"{module}-{os.environ.get('PYTEST_XDIST_WORKER', 'alone')}"
@@ -31,9 +30,7 @@ def up(request: pytest.FixtureRequest, tmp_path: Path, etcd_dir: Path) -> Iterat
     def make(**options: Any) -> World:
         assert not made, "one lab for each test"
         Lab.remove(name)
-        wanted = Options(**options)
-        own = kubernetes.ETCD[wanted.kubernetes] if wanted.has_kubelet else ""
-        options.setdefault("etcd_dir", str(etcds.folder_of(own) if own else etcd_dir))
+        options.setdefault("etcd_dir", str(etcds.for_tests(quick=False)))
         made.append(World(lab=Lab.up(name, **options), folder=tmp_path))
         return made[0]
 

@@ -125,11 +125,16 @@ def leaders(world: World) -> set[str]:
     return set(world.lab.kubectl("get", "leases", "-n", "kube-system", *kubeadm.CONTROLLERS, holders).split())
 
 
+def made_by(up: Callable[..., World], version: str) -> World:
+    """Three hosts as a version of kubeadm makes them, with the minor version of etcd that it comes with."""
+    return up(kubeadm=True, kubernetes=version, etcd_dir=str(etcds.folder_of(kubernetes.ETCD[version])))
+
+
 @pytest.mark.parametrize("version", KUBERNETES)
 def test_api_servers_beside_etcd(up: Callable[..., World], version: str) -> None:
     """Rebuilt without a loss: revisions go on. Rebuilt from a snapshot: revisions are raised, and a client is
     told to list again. What may hinder Kubernetes is pointed out; its API servers are ready when the run ends."""
-    world = up(kubeadm=True, kubernetes=version)
+    world = made_by(up, version)
     deploy(world)
     led = leaders(world)
     first = written(world, "node1", "first")
@@ -226,7 +231,7 @@ def members_agree(world: World) -> None:
 @pytest.mark.parametrize("version", KUBERNETES)
 def test_a_lost_host_joins_again(up: Callable[..., World], version: str) -> None:
     """A host is installed anew, and its member is still listed. Once that is removed, kubeadm joins the host."""
-    world = up(kubeadm=True, kubernetes=version)
+    world = made_by(up, version)
     deploy(world)
     first = written(world, "node1", "first")
     configuration = ["get", "configmap", "-n", "kube-system", "kubeadm-config", "-o=jsonpath={.data}"]
@@ -251,8 +256,7 @@ def test_a_lost_host_joins_again(up: Callable[..., World], version: str) -> None
 
 def test_kubeadm_upgrades_etcd_and_the_power_fails_midway(up: Callable[..., World]) -> None:
     """kubeadm has taken one host from 3.5 to 3.6 when every log is damaged. After the rebuild it takes the other two."""
-    old_etcd = str(etcds.folder_of(etcds.NEWEST))
-    world, new = up(kubeadm=True, kubernetes=kubernetes.RECENT, etcd_dir=old_etcd), "3.6.16"
+    world, new = up(kubeadm=True, kubernetes=kubernetes.RECENT), "3.6.16"
     first = written(world, "node1", "first")
     programs = {f"/usr/local/bin/{path.name}": path for path in etcds.folder_of(new).iterdir()}
     name = podimages.names(world.lab.options)["etcd"]

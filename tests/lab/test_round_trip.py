@@ -2,7 +2,9 @@
 
 import pytest
 
-from .test_kubernetes import deploy, listed, works, written
+from lab import kubernetes
+
+from .test_kubernetes import deploy, listed, made_by, works, written
 from .test_layouts import there_and_back
 from .test_off_switch import do, reboot, shut_down, whole
 from .world import fails_to_start
@@ -34,7 +36,7 @@ def test_hosts(up, options):
 @pytest.mark.kubeadm
 def test_kubeadm(up):
     """Objects written through the API servers survive, and Kubernetes still schedules pods at the end."""
-    world = up(kubeadm=True)
+    world = made_by(up, kubernetes.VERSION)
     deploy(world)
     first = written(world, "node1", "first")
     fails_to_start(world)

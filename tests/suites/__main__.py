@@ -46,8 +46,9 @@ def suite(name: str, workers: int = WORKERS) -> list[str]:
     return ["--suite", name, "-n", str(workers), *spread, "-q", "--durations", "5", f"--junitxml=build/{name}.xml"]
 
 
-def use_etcd(directory: Path) -> None:
-    os.environ["REQUORUM_TEST_ETCD_DIR"] = str(directory)
+def use_etcd(*, quick: bool) -> None:
+    """Fetch the default etcd once, before the workers start."""
+    os.environ["REQUORUM_TEST_ETCD_DIR"] = str(etcds.for_tests(quick=quick))
 
 
 @click.group()
@@ -76,12 +77,12 @@ def test(integration: bool, everything: bool, coverage: bool, words: tuple[str, 
     if integration or everything:
         if os.geteuid() != 0:
             raise LabError("these tests need root, to make lab hosts", "rerun with sudo, or run ./dev test")
-        use_etcd(etcds.folder_of(etcds.STABLE))
+        use_etcd(quick=False)
         if everything:
             sys.exit(run(*RUFF, *SLOW_LINTERS, [*PREPARE, "--all"], [*PYTEST, "-n", "2", "-q", *words]))
         sys.exit(run(PREPARE, [*PYTEST, *suite(INTEGRATION, 3), *words]))
     if coverage:
-        use_etcd(etcds.for_tests())
+        use_etcd(quick=True)
         measured = [*COVERAGE, "run", "-m", "pytest", *suite(QUICK), *words]
         sys.exit(run([*COVERAGE, "erase"], measured, [*COVERAGE, "combine", "-q"], [*COVERAGE, "report"]))
     sys.exit(run(*RUFF) or _quick())
@@ -92,7 +93,7 @@ def _quick() -> int:
     with tempfile.TemporaryFile("w+") as output:
         linters = [subprocess.Popen(argv, cwd=ROOT, stdout=output, stderr=output) for argv in SLOW_LINTERS]
         try:
-            use_etcd(etcds.for_tests())
+            use_etcd(quick=True)
             code = run([*PYTEST, *suite(QUICK)])
         finally:
             failed = [linter.args[0] for linter in linters if linter.wait()]
@@ -121,7 +122,7 @@ def soak(minutes: float | None, jobs: int, only_list: bool, pattern: str) -> Non
         click.echo(f"seed {seed}")
         if os.geteuid() == 0:
             rootfs.install_programs(rootfs.NEEDED | rootfs.FOR_TESTS)
-        use_etcd(etcds.for_tests())
+        use_etcd(quick=False)
         code = run([*PYTEST, *suite(SOAK, jobs), *words])
     if code == NO_TESTS:
         raise LabError(

@@ -41,7 +41,7 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
     if not suite:
         return
     lists = Lists.load()
-    markers = {item.nodeid: {marker.name for marker in item.iter_markers()} for item in items}
+    markers = {item.nodeid: _markers(item) for item in items}
     if config.args_source == config.ArgsSource.TESTPATHS and (faults := lists.faults(markers)):
         pytest.exit("fix tests/suites/lists.toml: " + "; ".join(faults), returncode=pytest.ExitCode.USAGE_ERROR)
     chosen = {
@@ -82,6 +82,16 @@ def pytest_testnodedown(node) -> None:
 def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter, config: pytest.Config) -> None:
     if summary := config.stash.get(SUMMARY, ""):
         terminalreporter.line(summary)
+
+
+def all_quick(session: pytest.Session) -> bool:
+    """Return whether every test of a run belongs to the quick suite."""
+    lists = Lists.load()
+    return all(QUICK in lists.suites_of(item.nodeid, _markers(item)) for item in session.items)
+
+
+def _markers(item: pytest.Item) -> set[str]:
+    return {marker.name for marker in item.iter_markers()}
 
 
 def _left_out(tests: list[set[str]], advice: str) -> str:
