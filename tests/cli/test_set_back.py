@@ -1,6 +1,7 @@
 """A quorum that was set back and went on, and the one disk that still holds what it has forgotten."""
 
 import json
+import re
 import shutil
 import subprocess
 from collections.abc import Sequence
@@ -80,7 +81,7 @@ def test_what_only_a_stopped_disk_holds(requorum: Requorum, three: Cluster, forg
 
 
 def _restore_by_hand(three: Cluster, members: Sequence[Member], *more: str) -> None:
-    """As a runbook has it, under a token of its own."""
+    """As a runbook has it, under a token of its own unless ``more`` gives other flags."""
     together = ",".join(f"{member.name}={member.peer_url}" for member in members)
     for member in members:
         shutil.rmtree(member.data_dir)
@@ -130,3 +131,17 @@ def test_what_an_old_disk_holds_of_before_a_restore(requorum: Requorum, three: C
     dead = _verdict(requorum, three, "--verify")
     assert lacks(dead["summary"], "no write lost")
     assert "m3" in json.dumps([dead["summary"], dead["findings"]]), dead["summary"]
+
+
+@pytest.mark.parametrize("others_wiped", [True, False])
+def test_one_member_restored_under_the_same_token(requorum: Requorum, three: Cluster, others_wiped: bool) -> None:
+    """Its first entries match the others', so only its db shows whether they have what it was restored from."""
+    first, last = three.members[:2], three.members[2]
+    token = re.search(r"initial-cluster-token: (.*)", last.config.read_text())[1]
+    everyone = ",".join(f"{member.name}={member.peer_url}" for member in three.members)
+    _restore_by_hand(three, [last], "--initial-cluster", everyone, "--initial-cluster-token", token)
+    for member in first if others_wiped else ():
+        shutil.rmtree(member.data_dir)
+    _write(three, 2, "since/", dbfile.read_facts(str(three.saved)).revision + LOST)
+    verdict = _verdict(requorum, three)
+    assert verdict["rule_code"] == ("disk-ahead-of-live" if others_wiped else "quorum-running"), verdict["summary"]
