@@ -47,7 +47,8 @@ def beside(cluster: Electorate, last: int, survey: Survey) -> tuple[Aside, ...]:
             if diverged := _diverged_folder(member, folder, cluster, survey):
                 (beyond if folder.last_index > last else overwritten).append(diverged)
             elif folder.last_index > last:
-                beyond.append(_folder(member, folder, last + 1, "holds more of this history"))
+                first = _overwritten_from(member, folder, cluster) or last + 1
+                beyond.append(_folder(member, folder, first, "holds more of this history"))
             elif fork := _overwritten_from(member, folder, cluster):
                 overwritten.append(
                     _folder(member, folder, fork, "holds what others wrote over after it was moved there,")

@@ -105,12 +105,13 @@ def _another_life(snapshot: SnapshotEvidence, survey: Survey, cluster: Electorat
 
 def _out_of_order(db: DbEvidence, newest: Newest, alike: int) -> str:
     """Return why a snapshot cannot be a state of the WALs, where the dbs could only be compared up to revision ``alike``."""
-    if (
-        0 < alike < db.revision < newest.point.revision
-        and not newest.point.doubts
-        and db.applied_index >= newest.point.index
-    ):
+    point, runs = newest.point, newest.log.runs if newest.log else ()
+    if not 0 < alike < db.revision <= point.revision or point.doubts:
+        return ""
+    if db.revision < point.revision and db.applied_index >= point.index:
         return "it is of another life of this cluster: its index is higher than the disks', and its revision is lower"
+    if any(run.first <= db.consistent_index <= run.last and 0 < db.term != run.term for run in runs):
+        return f"it is of another life of this cluster: the WALs have another term at its entry {db.consistent_index}"
     return ""
 
 

@@ -51,10 +51,9 @@ def ranked(
         beside = max((aside.writes for aside in newest.beside), default=0)  # counted already
         sources = [_less(source, max(lacking - beside, 0), why) for source in sources]
         top = max(source.revision for source in saved if not source.last_resort)
-        saved = [
-            _less(source, min(top - source.revision, lacking), why) if source.revision < top else source
-            for source in saved
-        ]
+        # A snapshot that is itself ahead of the disks already has some of what they lack.
+        more = [lacking if one.revision <= newest.point.revision else min(top - one.revision, lacking) for one in saved]
+        saved = [_less(one, count, why) if one.revision < top else one for one, count in zip(saved, more, strict=True)]
     held, cut = newest.cut
     if cut:
         sources, saved = (

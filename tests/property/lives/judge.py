@@ -97,7 +97,11 @@ def _of_losses(life: Life, verdict: Verdict) -> Iterator[str]:
     """Judge the loss of every source and of the start against the acknowledged writes."""
     named = {finding.subject for finding in verdict.findings if finding.code == "db-contradicted"}
     snapshots = saved(life)
-    foreign = {finding.subject for finding in verdict.findings if finding.code == "snapshot-other-incarnation"}
+    foreign = {
+        finding.subject
+        for finding in verdict.findings
+        if finding.code in ("snapshot-other-incarnation", "snapshot-other-cluster")
+    }
     shown = {
         number for n, disk in life.disks.items() if f"m{n}" not in named or n == life.backup for number in disk.shown
     }
@@ -110,7 +114,7 @@ def _of_losses(life: Life, verdict: Verdict) -> Iterator[str]:
     shown |= {
         number for disk in life.leftovers.values() if disk.cluster == CLUSTER for number in _left_over(life, disk)
     }
-    shown -= _deposed(life)
+    shown -= _deposed(life) | _torn_tails(life, verdict)
     forgotten = bool(life.forgetful) and not life.majority_of_logs
     on_its_own = {*life.forced, *(n for n, disk in life.disks.items() if disk.served)}
     of_a_fork = any(n in life.cut or not life.shows_the_fork(n) for n in on_its_own)
@@ -151,6 +155,18 @@ def _of_losses(life: Life, verdict: Verdict) -> Iterator[str]:
             yield from held(
                 f"start, led by m{leader.member}", f"m{leader.member}", state, loss.at_most, not loss.unproven
             )
+
+
+def _torn_tails(life: Life, verdict: Verdict) -> set[int]:
+    """Return the writes that only a damaged WAL end has, if other disks were silently rolled back to before them.
+
+    The verdict assumes that each disk kept what it had fsynced, and then no quorum can have had these entries.
+    """
+    torn = {int(finding.subject[1:]) for finding in verdict.findings if finding.code == "torn-tail"}
+    if not life.forgetful - torn:
+        return set()
+    others = {number for n, disk in life.disks.items() if n not in torn for number in disk.shown}
+    return {entry.number for n in torn for entry in life.disks[n].log[life.disks[n].commit :]} - others
 
 
 def _deposed(life: Life) -> set[int]:
