@@ -10,6 +10,7 @@ from random import Random
 import pytest
 
 from requorum.errors import Refused
+from requorum.etcd import binaries
 from requorum.etcdfiles import datadir
 from requorum.etcdfiles.mvcc import dbfile
 from requorum.etcdfiles.wal import scan, waldir
@@ -73,7 +74,7 @@ class TestThePlanThatWasSaved:
         before, configs = three.disks(), three.configs()
         ended = requorum.fails("plan-weaker", "recover", "--plan", saved, *three.yes)
         assert "the proof that nothing else was lost is gone" in ended.err
-        assert "raised by 1000000" in ended.err
+        assert ("raised by 1000000" in ended.err) == binaries.find([three.etcd_dir]).can_bump
         assert (three.disks(), three.configs()) == (before, configs)
         assert not (requorum.state / "runs").exists()
 
