@@ -33,15 +33,21 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 
 
 @pytest.fixture(scope="session")
-def etcd_dir(request: pytest.FixtureRequest) -> Path:
+def binaries_dir(request: pytest.FixtureRequest) -> Path:
     """The directory with etcd, etcdctl and etcdutl, for tests that ask for no particular version."""
     return etcds.for_tests(quick=all_quick(request.session))
 
 
 @pytest.fixture(scope="session")
-def crashed(tmp_path_factory: pytest.TempPathFactory) -> Path:
+def etcd_dir(binaries_dir: Path) -> Path:
+    """``binaries_dir`` for a test that starts etcd. Using this fixture adds the ``etcd`` marker."""
+    return binaries_dir
+
+
+@pytest.fixture(scope="session")
+def crashed(binaries_dir: Path, tmp_path_factory: pytest.TempPathFactory) -> Path:
     """A three-member cluster killed at once under load: ``m1/data`` to ``m3/data``. To be read only."""
-    return store.obtain("crashed", tmp_path_factory.mktemp("crashed"), etcds.for_tests()).root
+    return store.obtain("crashed", tmp_path_factory.mktemp("crashed"), binaries_dir).root
 
 
 @pytest.fixture

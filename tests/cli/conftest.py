@@ -38,36 +38,36 @@ def old_etcd_dir() -> Path:
     return etcds.folder_of(etcds.WHEEL)
 
 
-def _cluster(supply: Callable, kind: str, tmp_path_factory: pytest.TempPathFactory) -> Cluster:
-    return clusters.of(supply(kind, tmp_path_factory.mktemp(kind) / "cluster", etcds.for_tests()), kind)
+def _cluster(supply: Callable, kind: str, binaries_dir: Path, tmp_path_factory: pytest.TempPathFactory) -> Cluster:
+    return clusters.of(supply(kind, tmp_path_factory.mktemp(kind) / "cluster", binaries_dir), kind)
 
 
 @pytest.fixture(scope="session")
-def crashed_one(tmp_path_factory: pytest.TempPathFactory) -> Cluster:
+def crashed_one(binaries_dir: Path, tmp_path_factory: pytest.TempPathFactory) -> Cluster:
     """The stored cluster of one, with a .snap file. To be copied only, and never started."""
-    return _cluster(store.obtain, "solo", tmp_path_factory)
+    return _cluster(store.obtain, "solo", binaries_dir, tmp_path_factory)
 
 
 @pytest.fixture(scope="session")
-def crashed_three(tmp_path_factory: pytest.TempPathFactory) -> Cluster:
+def crashed_three(binaries_dir: Path, tmp_path_factory: pytest.TempPathFactory) -> Cluster:
     """The stored cluster of three. To be copied only, and never started."""
-    return _cluster(store.obtain, "trio", tmp_path_factory)
+    return _cluster(store.obtain, "trio", binaries_dir, tmp_path_factory)
 
 
 @pytest.fixture(scope="session")
-def startable_one(tmp_path_factory: pytest.TempPathFactory) -> Cluster:
+def startable_one(binaries_dir: Path, tmp_path_factory: pytest.TempPathFactory) -> Cluster:
     """A cluster like ``crashed_one`` whose copies may be started.
 
     Peer URLs are recorded in the disks, so parallel tests would meet on a stored cluster's ports. This one is generated on
     ports that are reserved for the test process.
     """
-    return _cluster(store.generate, "solo", tmp_path_factory)
+    return _cluster(store.generate, "solo", binaries_dir, tmp_path_factory)
 
 
 @pytest.fixture(scope="session")
-def startable_three(tmp_path_factory: pytest.TempPathFactory) -> Cluster:
+def startable_three(binaries_dir: Path, tmp_path_factory: pytest.TempPathFactory) -> Cluster:
     """A cluster like ``crashed_three`` whose copies may be started."""
-    return _cluster(store.generate, "trio", tmp_path_factory)
+    return _cluster(store.generate, "trio", binaries_dir, tmp_path_factory)
 
 
 @pytest.fixture

@@ -4,7 +4,6 @@ from pathlib import Path
 
 import pytest
 
-from lab import etcds
 from tests.fixtures import archive, store
 
 from . import clusters
@@ -15,10 +14,10 @@ NAMES = ("etcd", "etcdctl", "etcdutl")
 
 
 @pytest.fixture(scope="module")
-def crashed_one(tmp_path_factory: pytest.TempPathFactory) -> Cluster:
+def crashed_one(binaries_dir: Path, tmp_path_factory: pytest.TempPathFactory) -> Cluster:
     """The stored cluster of one that etcd 3.5 wrote, whichever etcd the tests run on."""
     root = tmp_path_factory.mktemp("solo") / "cluster"
-    return clusters.of(archive.unpack(store.path_of("solo", "3.5"), root, etcds.for_tests()), "solo")
+    return clusters.of(archive.unpack(store.path_of("solo", "3.5"), root, binaries_dir), "solo")
 
 
 def _programs(folder: Path, **scripts: str) -> Path:

@@ -24,7 +24,7 @@ def stored(tmp_path_factory: pytest.TempPathFactory) -> Callable[[str, str], cas
 
 
 @pytest.fixture(scope="session")
-def killed(tmp_path_factory: pytest.TempPathFactory) -> Callable[[str, str], cases.Killed]:
+def killed(binaries_dir: Path, tmp_path_factory: pytest.TempPathFactory) -> Callable[[str, str], cases.Killed]:
     """``killed(version, kind)``: a cluster that exactly this etcd release wrote, with its binaries. To be read only.
 
     The kinds are those of :mod:`tests.fixtures.recipes`. An empty version stands for the tests' default etcd.
@@ -34,6 +34,6 @@ def killed(tmp_path_factory: pytest.TempPathFactory) -> Callable[[str, str], cas
     def make(version: str, kind: str) -> cases.Killed:
         root = tmp_path_factory.mktemp(f"killed-{kind}-{version}-")
         supply = store.obtain if version in ("", *store.VERSIONS.values()) else store.generate
-        return supply(kind, root, etcds.folder_of(version) if version else etcds.for_tests())
+        return supply(kind, root, etcds.folder_of(version) if version else binaries_dir)
 
     return make

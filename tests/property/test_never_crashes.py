@@ -17,7 +17,6 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from lab import etcds
 from requorum.etcdfiles import checksum, datadir, messages, protowire
 from requorum.etcdfiles.bolt import bbolt
 from requorum.etcdfiles.bolt.bbolt import BadPage, Bolt
@@ -51,9 +50,9 @@ class Small:
 
 
 @pytest.fixture(scope="module")
-def small(tmp_path_factory: pytest.TempPathFactory) -> Small:
+def small(binaries_dir: Path, tmp_path_factory: pytest.TempPathFactory) -> Small:
     """One member with keys, deletes, leases, an alarm, a role and a .snap file."""
-    (member,) = store.obtain("small", tmp_path_factory.mktemp("small"), etcds.for_tests()).members
+    (member,) = store.obtain("small", tmp_path_factory.mktemp("small"), binaries_dir).members
     folder = member.data_dir / "member"
     db = (folder / "snap/db").read_bytes()
     log = max((folder / "wal").glob("*.wal")).read_bytes()
