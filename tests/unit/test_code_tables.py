@@ -1,0 +1,114 @@
+"""Every reason that the source builds has a code, and every code is documented."""
+
+import ast
+import re
+import typing
+from pathlib import Path
+
+import pytest
+
+import requorum
+from manual import codes as page
+from release import schemas
+from requorum import error_codes, warning_codes
+from requorum.survey import codes as survey_codes
+from requorum.verdict import codes as verdict_codes
+
+SOURCE = Path(requorum.__file__).parent
+NEEDS = {
+    "Finding": "code",
+    "Unknown": "code",
+    "Refused": "code",
+    "Reason": "code",
+    "Comparison": "kind",
+    "LogEvidence": "refusal_codes",
+}
+"""The keyword without which each constructor would fall back to a default that says nothing."""
+PLACEHOLDERS = ("", "unspecified", "refused")
+
+
+def uncoded(source):
+    """Return the lines of ``source`` that build a reason without a code."""
+    lines = []
+    for node in ast.walk(ast.parse(source)):
+        if isinstance(node, ast.ClassDef) and "Refused" in map(ast.unparse, node.bases):
+            if not any(
+                isinstance(one, ast.AnnAssign | ast.Assign) and "default_code" in ast.unparse(one) for one in node.body
+            ):
+                lines.append(node.lineno)
+        elif isinstance(node, ast.Call) and _lacks_code(node):
+            lines.append(node.lineno)
+    return lines
+
+
+def _lacks_code(call):
+    given = {keyword.arg: keyword.value for keyword in call.keywords}
+    if "warnings" in given and ast.unparse(given["warnings"]) != "()":
+        return True  # only requorum.reasons sets both fields
+    if "dangers" in given and "danger_findings" not in given:
+        return True
+    called = [call.func.body, call.func.orelse] if isinstance(call.func, ast.IfExp) else [call.func]
+    for name in {ast.unparse(one).rpartition(".")[2] for one in called} & NEEDS.keys():
+        code = given.get(NEEDS[name], call.args[0] if name == "Reason" and call.args else None)
+        if code is None or (isinstance(code, ast.Constant) and code.value in PLACEHOLDERS):
+            return True
+    return False
+
+
+def test_the_source_builds_no_reason_without_a_code():
+    paths = [path for path in SOURCE.rglob("*.py") if path != SOURCE / "reasons.py"]
+    assert len(paths) > 100
+    assert [f"{path.relative_to(SOURCE)}:{line}" for path in paths for line in uncoded(path.read_text())] == []
+
+
+@pytest.mark.parametrize(
+    "source",
+    [
+        "Finding(level='danger', subject='m1', text='x')",
+        "evidence.Unknown(unknown='x')",
+        "Unknown(code='unspecified', unknown='x')",
+        "raise Refused('x')",
+        "raise (Refused if begun else Lives)('x')",
+        "class Busy(Refused): pass",
+        "replace(plan, warnings=('x',))",
+        "replace(plan, dangers=('x',))",
+    ],
+)
+def test_a_missing_code_is_found(source):
+    assert uncoded(source) == [1]
+
+
+@pytest.mark.parametrize(
+    ("literal", "table"),
+    [
+        (error_codes.ErrorCode, error_codes.ERRORS),
+        (warning_codes.WarningCode, warning_codes.WARNINGS),
+        (survey_codes.UnknownCode, survey_codes.UNKNOWN),
+        (survey_codes.LogRefusalCode, survey_codes.LOG_REFUSAL),
+        (survey_codes.ComparisonKind, survey_codes.COMPARISON),
+        (verdict_codes.FindingCode, verdict_codes.FINDINGS),
+    ],
+    ids=["errors", "warnings", "unknowns", "WAL refusals", "comparisons", "findings"],
+)
+def test_every_code_has_a_meaning(literal, table):
+    assert set(typing.get_args(literal)) - {""} == set(table)
+    assert all(re.fullmatch(r"[a-z0-9]+(-[a-z0-9]+)*", code) for code in table)
+
+
+def test_every_type_with_warnings_has_their_codes():
+    with_warnings = {name: fields for name, fields in schemas.today().items() if "warnings" in fields}
+    assert len(with_warnings) > 5
+    assert [name for name, fields in with_warnings.items() if "warning_reasons" not in fields] == []
+
+
+def test_the_page_lists_every_table():
+    listed = [table for _, _, table in page.SECTIONS]
+    for module in (error_codes, warning_codes, survey_codes, verdict_codes):
+        for name, table in vars(module).items():
+            if name.isupper() and isinstance(table, dict):
+                assert table in listed, f"add {name} to manual/codes.py"
+
+
+def test_the_page_is_current():
+    name, text = page.page()
+    assert (Path(__file__).parents[2] / "docs" / name).read_text() == text, "./dev docs"
