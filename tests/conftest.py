@@ -15,7 +15,7 @@ from lab import etcds
 from requorum.rehearsal import cluster
 from requorum.rehearsal.gateway import Gateway
 from tests.fixtures import store
-from tests.suites.plugin import all_quick
+from tests.suites.plugin import default_etcd
 
 settings.register_profile("fixed", derandomize=True, print_blob=True)
 settings.register_profile("fresh", derandomize=False, print_blob=True)
@@ -35,7 +35,7 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 @pytest.fixture(scope="session")
 def binaries_dir(request: pytest.FixtureRequest) -> Path:
     """The directory with etcd, etcdctl and etcdutl, for tests that ask for no particular version."""
-    return etcds.for_tests(quick=all_quick(request.session))
+    return etcds.for_tests(default_etcd(request.session))
 
 
 @pytest.fixture(scope="session")

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from lab import etcds, kubernetes
+from lab import kubernetes
 from lab.lab import Lab
 
 from .world import World
@@ -21,7 +21,7 @@ KUBERNETES = [
 
 
 @pytest.fixture
-def up(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Callable[..., World]]:
+def up(request: pytest.FixtureRequest, tmp_path: Path, etcd_dir: Path) -> Iterator[Callable[..., World]]:
     """``up(**options)``: a lab of its own with those options; removed when the test ends, however it ends."""
     module = request.module.__name__.rpartition(".")[2].removeprefix("test_").replace("_", "-")
     name = f"{module}-{os.environ.get('PYTEST_XDIST_WORKER', 'alone')}"
@@ -30,7 +30,7 @@ def up(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Callable[...,
     def make(**options: Any) -> World:
         assert not made, "one lab for each test"
         Lab.remove(name)
-        options.setdefault("etcd_dir", str(etcds.for_tests(quick=False)))
+        options.setdefault("etcd_dir", str(etcd_dir))
         made.append(World(lab=Lab.up(name, **options), folder=tmp_path))
         return made[0]
 

@@ -13,7 +13,7 @@ import click
 from lab import etcds, rootfs
 from lab.programs import LabError
 from requorum.errors import RequorumError
-from tests.suites.selection import INTEGRATION, QUICK, SOAK
+from tests.suites.selection import ETCD, INTEGRATION, QUICK, SOAK
 
 ROOT = Path(__file__).parents[2]
 RUFF = (["ruff", "check", "."], ["ruff", "format", "--check", "."])
@@ -46,9 +46,9 @@ def suite(name: str, workers: int = WORKERS) -> list[str]:
     return ["--suite", name, "-n", str(workers), *spread, "-q", "--durations", "5", f"--junitxml=build/{name}.xml"]
 
 
-def use_etcd(*, quick: bool) -> None:
-    """Fetch the default etcd once, before the workers start."""
-    os.environ["REQUORUM_TEST_ETCD_DIR"] = str(etcds.for_tests(quick=quick))
+def use_etcd(name: str) -> None:
+    """Fetch a suite's etcd once, before the workers start."""
+    os.environ["REQUORUM_TEST_ETCD_DIR"] = str(etcds.for_tests(ETCD[name]))
 
 
 @click.group()
@@ -77,12 +77,12 @@ def test(integration: bool, everything: bool, coverage: bool, words: tuple[str, 
     if integration or everything:
         if os.geteuid() != 0:
             raise LabError("these tests need root, to make lab hosts", "rerun with sudo, or run ./dev test")
-        use_etcd(quick=False)
+        use_etcd(SOAK if everything else INTEGRATION)
         if everything:
             sys.exit(run(*RUFF, *SLOW_LINTERS, [*PREPARE, "--all"], [*PYTEST, "-n", "2", "-q", *words]))
         sys.exit(run(PREPARE, [*PYTEST, *suite(INTEGRATION, 3), *words]))
     if coverage:
-        use_etcd(quick=True)
+        use_etcd(QUICK)
         measured = [*COVERAGE, "run", "-m", "pytest", *suite(QUICK), *words]
         sys.exit(run([*COVERAGE, "erase"], measured, [*COVERAGE, "combine", "-q"], [*COVERAGE, "report"]))
     sys.exit(run(*RUFF) or _quick())
@@ -93,7 +93,7 @@ def _quick() -> int:
     with tempfile.TemporaryFile("w+") as output:
         linters = [subprocess.Popen(argv, cwd=ROOT, stdout=output, stderr=output) for argv in SLOW_LINTERS]
         try:
-            use_etcd(quick=True)
+            use_etcd(QUICK)
             code = run([*PYTEST, *suite(QUICK)])
         finally:
             failed = [linter.args[0] for linter in linters if linter.wait()]
@@ -122,7 +122,7 @@ def soak(minutes: float | None, jobs: int, only_list: bool, pattern: str) -> Non
         click.echo(f"seed {seed}")
         if os.geteuid() == 0:
             rootfs.install_programs(rootfs.NEEDED | rootfs.FOR_TESTS)
-        use_etcd(quick=False)
+        use_etcd(SOAK)
         code = run([*PYTEST, *suite(SOAK, jobs), *words])
     if code == NO_TESTS:
         raise LabError(

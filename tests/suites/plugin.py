@@ -84,10 +84,11 @@ def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter, config: p
         terminalreporter.line(summary)
 
 
-def all_quick(session: pytest.Session) -> bool:
-    """Return whether every test of a run belongs to the quick suite."""
+def default_etcd(session: pytest.Session) -> str:
+    """Return the etcd version of the most demanding suite that a run has tests of."""
     lists = Lists.load()
-    return all(QUICK in lists.suites_of(item.nodeid, _markers(item)) for item in session.items)
+    own = {min(lists.suites_of(item.nodeid, _markers(item)), key=selection.SUITES.index) for item in session.items}
+    return selection.ETCD[max(own, key=selection.SUITES.index)]
 
 
 def _markers(item: pytest.Item) -> set[str]:

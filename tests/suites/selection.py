@@ -7,7 +7,11 @@ from dataclasses import dataclass
 from functools import cache
 from pathlib import Path
 
+from lab import etcds
+
 QUICK, INTEGRATION, SOAK = SUITES = ("quick", "integration", "soak")
+ETCD = {QUICK: "", INTEGRATION: etcds.STABLE, SOAK: etcds.NEWEST}
+"""The etcd version for each suite's tests, where they ask for none. Quick tests must work with any."""
 NEEDS = {
     "kubeadm": "need Kubernetes",
     "lab": "need lab hosts",
@@ -17,6 +21,8 @@ NEEDS = {
     "slow": "are slow",
 }
 """The markers that keep a test out of the quick suite, most demanding first."""
+COSTLY = frozenset({"kubeadm", "lab", "versions", "slow"})
+"""The markers that keep a test out of CI as well, unless it is listed."""
 PRIVILEGED = frozenset({"kubeadm", "lab", "root"})
 
 
@@ -38,7 +44,7 @@ class Lists:
         if listed(test, self.quick) or not need_of(markers):
             suite = QUICK
         else:
-            suite = INTEGRATION if listed(test, self.integration) else SOAK
+            suite = INTEGRATION if listed(test, self.integration) or not COSTLY & {*markers} else SOAK
         return {suite, SOAK} if listed(test, self.reseeded) else {suite}
 
     def faults(self, tests: dict[str, Collection[str]]) -> list[str]:

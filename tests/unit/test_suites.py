@@ -30,9 +30,10 @@ def test_quick(): pass
     [
         ("a.py::plain", [], {QUICK}),
         ("a.py::recovery[3]", ["etcd"], {QUICK}),
-        ("a.py::recovery_too", ["etcd"], {SOAK}),
-        ("b.py::table[one-up]", ["root"], {INTEGRATION}),
-        ("b.py::table[one-down]", ["root"], {SOAK}),
+        ("a.py::recovery_too", ["etcd"], {INTEGRATION}),
+        ("a.py::other", ["etcd", "versions"], {SOAK}),
+        ("b.py::table[one-up]", ["lab"], {INTEGRATION}),
+        ("b.py::table[one-down]", ["lab"], {SOAK}),
         ("c.py::plain", [], {QUICK}),
         ("c.py::long", ["slow"], {INTEGRATION}),
         ("drawn/d.py::property", [], {QUICK, SOAK}),
