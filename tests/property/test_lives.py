@@ -63,7 +63,9 @@ def test_two_leaders_of_one_term():
     assert judge(drawn(1294), "seed 1294") == ("timelines-diverge", [])
 
 
-@pytest.mark.parametrize("seed", [2946, 3330, 6252, 9069, 10940, 26278, 27742, 29245, 36590, 49185, 57642, 59202])
+@pytest.mark.parametrize(
+    "seed", [2946, 3330, 6252, 9069, 10940, 26278, 27742, 29245, 36590, 49185, 57642, 59202, 73444, 88264, 93764]
+)
 def test_seeds_that_found_a_false_statement(seed):
     assert judged(seed)[1] == []
 

@@ -110,6 +110,8 @@ def _out_of_order(db: DbEvidence, newest: Newest, alike: int) -> str:
         return ""
     if db.revision < point.revision and db.applied_index >= point.index:
         return "it is of another life of this cluster: its index is higher than the disks', and its revision is lower"
+    if db.applied_index > newest.last:
+        return "it may be of another life of this cluster: it reaches the disks' revision at an entry that they do not have"
     if any(run.first <= db.consistent_index <= run.last and 0 < db.term != run.term for run in runs):
         return f"it is of another life of this cluster: the WALs have another term at its entry {db.consistent_index}"
     return ""

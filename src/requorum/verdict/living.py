@@ -157,6 +157,10 @@ def _different(led: Sequence[MemberEvidence]) -> Reason[Conflict] | None:
                     f"{member.name} serves from a db that is ahead of its log (index {db.consistent_index}, the log ends at "
                     f"{log.last_index}): it swallows writes",
                 )
+    known = {member.name: {peer.id for peer in _live(member).members} for member in led}
+    for one, other in itertools.combinations([name for name, ids in known.items() if ids], 2):
+        if not known[one] & known[other]:  # both were forced, so they still have one cluster ID
+            return Reason("two clusters", f"{one} and {other} serve as two clusters that have no member in common")
     asked = sorted(led, key=lambda member: (_live(member).applied_index, _live(member).revision))
     for before, after in itertools.pairwise(asked):
         first, second = _live(before), _live(after)
