@@ -15,7 +15,7 @@ from .process import Requorum
 pytestmark = [pytest.mark.versions, pytest.mark.etcd]
 
 FOUND = Path(__file__).resolve().parents[1] / "data" / "begun"
-ROOT, PROGRAMS, VERSION = "/tmp/begun-before", "/opt/etcd", "3.5.30"
+ROOT, PROGRAMS, VERSION = "/tmp/begun-before", "/opt/etcd", etcds.STABLE
 NAMES = ("m1", "m2", "m3")
 YES = ("--yes", "--confirm", "begun-9c0606e4", "--take-over")
 
@@ -51,6 +51,11 @@ class Left:
             name: wreck.fingerprint(path if any(path.glob("*")) else self.data(name)) for name, path in kept.items()
         }
 
+    def assert_healthy(self, requorum: Requorum) -> None:
+        """Assert that ``check`` warns about nothing but the known faults of this etcd version."""
+        report = requorum.json("check", "-i", self.root / "inventory.yaml", code=3)
+        assert {finding["code"] for finding in report["findings"] if finding["level"] != "info"} == {"known-faults"}
+
     def end(self) -> None:
         """End every etcd that runs on these files."""
         self.requorum.kill_all()
@@ -70,7 +75,7 @@ def left(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Left]:
 def test_resumed_and_cleaned_up(left: Left) -> None:
     """It is carried to its end, and what it set aside is removed."""
     left.requorum("resume", left.run, *YES, code=0)
-    left.requorum("check", "-i", left.root / "inventory.yaml", code=0, answers=True)
+    left.assert_healthy(left.requorum)
     assert all((left.work(name) / "old" / "member").is_dir() for name in NAMES)
     left.requorum("cleanup", left.run, *YES[:3], code=0)
     assert not any(left.work(name).exists() for name in NAMES)

@@ -19,13 +19,16 @@ CONTRIB = Path(__file__).parents[2] / "contrib/prometheus"
 @pytest.mark.etcd
 def test_no_warning_stands_forever(requorum: Requorum, three: Cluster) -> None:
     """It is said once; it is accepted with a date and a reason, or mended with no restart, and only while all serve."""
-    where, inventory, configs = ("-i", three.inventory), three.inventory.read_text(), three.configs()
+    where, configs = ("-i", three.inventory), three.configs()
+    inventory = (
+        f"{three.inventory.read_text()}accepted:\n  known-faults: {{date: 2026-01-01, reason: any etcd will do}}\n"
+    )
     requorum("harden", *where, *three.yes, code=4)
     three.start()
     for member in three.members:
         for cut in member.data_dir.glob("member/wal/*.broken"):
             cut.unlink()
-    three.inventory.write_text(f"{inventory}accepted:\n  initial-cluster-state: {{date: 2026-01-02}}\n")
+    three.inventory.write_text(f"{inventory}  initial-cluster-state: {{date: 2026-01-02}}\n")
     said = requorum("check", *where, code=3)
     assert said.out.count("requorum harden sets it to existing [initial-cluster-state]") == 1
     assert "needs a reason" in said.err

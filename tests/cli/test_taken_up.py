@@ -47,7 +47,7 @@ def test_resumed_elsewhere(left: Left, elsewhere: Requorum) -> None:
     """The machine that began it is lost: another one carries it to its end, past a host whose plan was tampered with."""
     edit(left, "m1", lambda plan: plan["hosts"].append({"name": "m4", "roles": ["etcd"]}))
     elsewhere("resume", left.run, "-i", left.root / "inventory.yaml", *YES, code=0)
-    elsewhere("check", "-i", left.root / "inventory.yaml", code=0, answers=True)
+    left.assert_healthy(elsewhere)
 
 
 def test_nothing_secret_is_kept_here(left: Left, elsewhere: Requorum) -> None:
