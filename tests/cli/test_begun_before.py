@@ -54,7 +54,7 @@ class Left:
     def assert_healthy(self, requorum: Requorum) -> None:
         """Assert that ``check`` warns about nothing but the known faults of this etcd version."""
         report = requorum.json("check", "-i", self.root / "inventory.yaml", code=3)
-        assert {finding["code"] for finding in report["findings"] if finding["level"] != "info"} == {"known-faults"}
+        assert {finding["code"] for finding in report["findings"] if finding["level"] != "info"} == {"known-etcd-bugs"}
 
     def end(self) -> None:
         """End every etcd that runs on these files."""
