@@ -202,3 +202,13 @@ def test_run_continues_without_the_new_host_only_after_promotion():
     rest = without(plan, {"host3": "no route"})
     assert (rest.replaced.name, rest.replaced.role) == ("m3", "left out")
     assert ("member-left-out", "m3") in warnings(rest)
+
+
+@pytest.mark.parametrize("pids", [(), (7,)])
+def test_a_running_member_that_seems_ahead_is_to_be_stopped_first(pids):
+    """A member that replicates but answers no client is read later than the others, so under load it seems ahead."""
+    third = stopped(3, 5000)
+    with pytest.raises(RequorumError) as refused:
+        plan_for(*QUORUM, replace(third, process=replace(third.process, pids=pids)))
+    assert refused.value.code == "stopped-disk-ahead"
+    assert ("stop it and rerun" in refused.value.hint) == bool(pids)

@@ -22,7 +22,7 @@ from requorum.survey.evidence import (
 from requorum.verdict import around, hazards
 from requorum.verdict.findings import KEEP_A_COPY
 from requorum.verdict.values import Verdict
-from requorum.verdict.witnesses import majority
+from requorum.verdict.witnesses import majority, runs_now
 
 _NEVER = "never restore a snapshot on one member of a cluster that lives"
 
@@ -38,11 +38,18 @@ def replace_plan(
     live = [member for member in survey.members if serves(member) and member.name != name]
     for member in survey.members:
         if member.name == name and (why := ahead.why(survey, member)):
+            stop_first = (
+                f"{name}'s etcd is running, so it may only have advanced since the others were asked: stop it and rerun the "
+                f"command; if that is refused too, "
+                if runs_now(member)
+                else ""
+            )
             raise Refused(
                 f"{name} is not replaced: {why}",
                 code="stopped-disk-ahead",
-                hint=f"keep its disk, and decide which side is right; {gates.fence_first(verdict)}: every disk is read in "
-                f"full then; if its disk is to be given up: move its data dir aside, then replace it",
+                hint=f"{stop_first}keep its disk, and decide which side is right; "
+                f"{gates.fence_first(verdict)}: every disk is read in full then; "
+                f"if its disk is to be given up: move its data dir aside, then replace it",
             )
     listed = _listed(live)
     old = next((peer for peer in listed if peer.name == name), None)
