@@ -6,6 +6,7 @@ from pathlib import Path
 import pytest
 
 from requorum.errors import Refused, Unreachable
+from requorum.operations import recover
 from requorum.procedures.values import Plan
 from requorum.run import wayout
 from requorum.run.journal import Journal
@@ -106,3 +107,12 @@ def test_nobody_goes_back_once_the_new_member_votes() -> None:
     assert "rollback" not in wayout.hint(voted, [new])
     voted.leave_out({new: "gone"})
     assert voted.plan.replaced.host == new
+
+
+def test_a_needed_host_is_not_reported_as_a_lost_majority() -> None:
+    """Two of three members remain, but the source was built on the third."""
+    run = journal()
+    run.absent[source_host()] = "no route to host"
+    with pytest.raises(Refused) as refused:
+        recover.gate_absent(run, [source_host()])
+    assert refused.value.code == "host-needed"

@@ -137,7 +137,7 @@ def gate_absent(journal: Journal, without: Sequence[str]) -> dict[str, str]:
     if why := wayout.why_not_without(journal, [*silent]):
         raise Refused(
             f"the run cannot go on without {', '.join(silent)}: {why}",
-            code="too-few-members",
+            code="host-needed",
             changed=wayout.changed(journal),
             hint=wayout.hint(journal, [*silent]),
         )
