@@ -48,14 +48,15 @@ from requorum.survey.merged import Route, routes
 from requorum.verdict import values
 from requorum.verdict.decide import decide
 from requorum.verdict.values import BARE_DB, OWN_LOG, Source, Verdict
+from tests.limits import examples
 
 pytestmark = pytest.mark.timeout(600)
 T = TypeVar("T")
 many = settings(
-    deadline=None, max_examples=400, suppress_health_check=[HealthCheck.too_slow, HealthCheck.data_too_large]
+    deadline=None, max_examples=examples(400), suppress_health_check=[HealthCheck.too_slow, HealthCheck.data_too_large]
 )
-more = settings(many, max_examples=600)
-some = settings(many, max_examples=120)
+more = settings(many, max_examples=examples(600))
+some = settings(many, max_examples=examples(120))
 CLUSTER = 0xC0FFEE00C0FFEE00
 GONE = Unknown(code="absent", unknown="there is no such folder")
 

@@ -34,10 +34,10 @@ DAMAGE = {
 
 
 @pytest.fixture(scope="module")
-def clusters(tmp_path_factory, etcd_dir):
+def clusters(tmp_path_factory, binaries_dir):
     top = tmp_path_factory.mktemp("wording")
     for name, damages in DAMAGE.items():
-        killed = store.obtain("trio", top / name.replace(" ", "-"), etcd_dir)
+        killed = store.obtain("trio", top / name.replace(" ", "-"), binaries_dir)
         for harm, member in zip(damages, killed.members, strict=False):
             harm(member.data_dir, random.Random(1))
     return sorted(top.iterdir())

@@ -18,6 +18,7 @@ from requorum.etcdfiles.bolt.tree import Leaf
 from requorum.etcdfiles.faults import EtcdFileError
 from requorum.etcdfiles.mvcc import dbfile, records
 from requorum.etcdfiles.mvcc.records import KeysWanted, Records
+from tests.limits import examples
 
 WANTED = KeysWanted(keys={b"a"}, ranges=((b"c", b"e"),), leases={7})
 
@@ -130,7 +131,7 @@ def known(read: Records, kept: int) -> tuple[object, ...]:
     return read.last_main, living, read.live, read.gaps, last
 
 
-@settings(deadline=None, max_examples=400)
+@settings(deadline=None, max_examples=examples(400))
 @given(
     history=histories(),
     cuts=st.lists(st.integers(0, 60), max_size=3),
@@ -158,6 +159,7 @@ def test_what_cannot_come_behind_is_refused() -> None:
     assert read(early, 0).join(read(late, 0, rest=True))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("rest", [False, True])
 def test_a_key_takes_few_bytes(rest: bool) -> None:
     """Millions of keys live: Python's own objects are there for one chunk of them at a time."""
