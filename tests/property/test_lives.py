@@ -64,7 +64,11 @@ def test_two_leaders_of_one_term():
 
 
 @pytest.mark.parametrize(
-    "seed", [2946, 3330, 6252, 9069, 10940, 26278, 27742, 29245, 36590, 49185, 57642, 59202, 73444, 88264, 93764]
+    "seed",
+    [
+        *(2946, 3330, 6252, 9069, 10940, 26278, 27742, 29245, 36590, 49185, 57642, 59202, 73444, 88264, 93764),
+        *(110670, 111641),
+    ],
 )
 def test_seeds_that_found_a_false_statement(seed):
     assert judged(seed)[1] == []

@@ -291,6 +291,14 @@ CASES = [
     ("revision-ahead doubt:revision-ahead no-start:revision-ahead", beside(sound(1), seen_revision=101)),
     ("snapshot-ahead doubt:snapshot-ahead no-start:snapshot-ahead", beside(sound(1), snapshots=(saved(101),))),
     (
+        "snapshot-unconfirmed doubt:snapshot-unconfirmed no-start:snapshot-unconfirmed",
+        beside(
+            changed(sound(1), log={"born_term": 2, "founders": THREE}),
+            snapshots=(saved(95),),
+            compared=compared(90, m2="a", saved="a"),
+        ),
+    ),
+    (
         "snapshot-other-incarnation doubt:snapshot-other-incarnation rule:given-snapshot-unverified",
         beside(sound(1), snapshots=(saved(350),), compared=compared(90, m1="a", saved="b")),
     ),

@@ -1386,6 +1386,18 @@ def test_an_older_snapshot_with_other_records(altered: bool, code: str) -> None:
     assert named(decide(dataclasses.replace(evidence, compared=(differ,))), saved.name).loss.unknown_code == code
 
 
+@pytest.mark.parametrize(("born_term", "revision", "lost_writes"), [(1, 95, 0), (2, 90, 0), (2, 60, 0), (2, 95, 5)])
+def test_snapshot_writes_that_no_db_has_applied(born_term: int, revision: int, lost_writes: int) -> None:
+    """They count as lost only if a member was emptied: it may have voted twice, so the WALs may have other writes."""
+    third = member(3, db(90), dataclasses.replace(log(3, 100), born_term=born_term, founders=THREE))
+    saved = snapshot(revision)
+    same = Comparison.records(min(revision, 90), (Stand(member="m1", value="a"), Stand(member=saved.name, value="a")))
+    verdict = decide(dataclasses.replace(survey(sound(1), sound(2), third, snapshots=[saved]), compared=(same,)))
+    loss = named(verdict, "m1: db + own log").loss
+    assert (loss.at_most, loss.unproven_code) == (lost_writes, "snapshot-unconfirmed" if lost_writes else "")
+    assert (verdict.start is None) == bool(lost_writes)
+
+
 def test_a_db_of_a_later_term_than_its_truncated_wal() -> None:
     """The term makes the db look contradicted, but it has a write that the two others lack: they do not simply start."""
     terms = [(1, 2), (95, 3)]

@@ -75,6 +75,7 @@ FindingCode = Literal[
     "revision-ahead",
     "db-ahead-of-repair",
     "snapshot-ahead",
+    "snapshot-unconfirmed",
     "snapshot-other-incarnation",
     "snapshot-other-cluster",
     "snapshot-unreadable",
@@ -195,6 +196,7 @@ FINDINGS: Final[Mapping[FindingCode, str]] = {
     "revision-ahead": "A revision was served that no disk or snapshot reaches.",
     "db-ahead-of-repair": "A db contains writes that etcd's own repair cut off its WAL.",
     "snapshot-ahead": "A snapshot is ahead of every disk.",
+    "snapshot-unconfirmed": "A snapshot has writes that no db confirms, and a member's disk was emptied or rolled back.",
     "snapshot-other-incarnation": "A snapshot is, or may be, from another incarnation of the cluster.",
     "snapshot-other-cluster": "A snapshot was taken from other members and is refused.",
     "snapshot-unreadable": "A snapshot cannot be read.",
@@ -319,6 +321,7 @@ DoubtCode = Literal[
     "db-altered",
     "merge-unproven",
     "snapshot-ahead",
+    "snapshot-unconfirmed",
     "snapshot-other-incarnation",
     "snapshot-bad-checksum",
     "snapshot-no-checksum",
@@ -352,6 +355,7 @@ DOUBTS: Final[Mapping[DoubtCode, str]] = {
     "db-altered": "The source's db has a record that its WAL did not write.",
     "merge-unproven": "Nothing proves that an entry taken from another member's WAL is the missing one.",
     "snapshot-ahead": "A snapshot is ahead of every disk.",
+    "snapshot-unconfirmed": "A snapshot has writes that no db confirms, and a member's disk was emptied or rolled back.",
     "snapshot-other-incarnation": "The snapshot is, or may be, from another incarnation of the cluster.",
     "snapshot-bad-checksum": "The snapshot's checksum is wrong.",
     "snapshot-no-checksum": "The snapshot is a plain copy of a db and may be incomplete.",
@@ -440,6 +444,7 @@ NoStartCode = Literal[
     "unproven",
     "writes-elsewhere",
     "snapshot-ahead",
+    "snapshot-unconfirmed",
     "revision-ahead",
 ]
 """Why the cluster is not started on its own disks."""
@@ -457,6 +462,7 @@ NO_START: Final[Mapping[NoStartCode, str]] = {
     "unproven": "It is not proven that the disks contain every acknowledged write.",
     "writes-elsewhere": "Another timeline or a leftover directory contains writes that would be lost.",
     "snapshot-ahead": "A snapshot is ahead of every disk.",
+    "snapshot-unconfirmed": "A snapshot has writes that no db confirms, and a member's disk was emptied or rolled back.",
     "revision-ahead": "A revision was served that no disk or snapshot reaches.",
 }
 

@@ -160,10 +160,13 @@ def _observe(survey: Survey, case: Case, cases: Sequence[Case], choice: Historie
     )
 
 
-def _ahead_of_disks(case: Case) -> Reason[Literal["snapshot-ahead", "revision-ahead"]] | None:
-    """Return the first finding that a snapshot or a served revision goes further than the disks."""
+def _ahead_of_disks(case: Case) -> Reason[Literal["snapshot-ahead", "revision-ahead", "snapshot-unconfirmed"]] | None:
+    """Return the first finding that a snapshot or a served revision shows writes that the disks lack, or may lack."""
     for finding in case.findings:
         if finding.code == "snapshot-ahead" or finding.code == "revision-ahead":
+            return Reason(finding.code, f"{finding.subject}: {finding.text}")
+    for finding in case.findings:
+        if finding.code == "snapshot-unconfirmed":
             return Reason(finding.code, f"{finding.subject}: {finding.text}")
     return None
 

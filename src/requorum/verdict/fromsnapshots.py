@@ -14,17 +14,19 @@ WORKBENCH = "requorum-workbench"
 """The only member that a snapshot names which requorum rebuilt itself."""
 TORN = "it is a copy of a db, without a checksum: one that was made while its etcd ran may lack most records"
 BROKEN_SEAL = "its checksum is wrong, although every record can be read: some value in it may be another than was saved"
+_FORGOT_ITS_VOTE = ("rejoined", "re-bootstrapped", "copy-ahead", "leftover-ahead", "contradicts-quorum")
+"""Reasons to exclude a WAL as a witness which show that its disk was emptied or rolled back."""
 
 
 def from_snapshots(
     survey: Survey, newest: Newest, cluster: Electorate, findings: list[Finding]
-) -> tuple[int, int, list[Source]]:
-    """Return how many revisions the newest snapshot is ahead of every disk, how many of its writes the disks may lack, and the
-    snapshots as sources.
+) -> tuple[int, int, int, list[Source]]:
+    """Return how many revisions the newest snapshot is ahead of every disk, how many of its writes the disks may lack, how many
+    writes they may lack of a snapshot that is not ahead, and the snapshots as sources.
 
-    The two numbers differ by the writes that only the WALs have: nothing shows that the snapshot has the same ones.
+    The first two numbers differ by the writes that only the WALs have: nothing shows that the snapshot has the same ones.
     """
-    ahead, lacking, out = 0, 0, []
+    ahead, lacking, unconfirmed, out = 0, 0, 0, []
     for snapshot in survey.snapshots:
         db = _usable(snapshot, survey, cluster, findings)
         if db is None:
@@ -49,7 +51,16 @@ def from_snapshots(
             )
             findings.append(Finding(code="snapshot-ahead", level="danger", subject=snapshot.path, text=text))
             ahead = max(ahead, beyond)
-            lacking = max(lacking, beyond, db.revision - (alike or reach))
+            shared = alike or (1 if survey.verified else reach)  # every store begins empty at revision 1
+            lacking = max(lacking, beyond, db.revision - shared)
+        elif forgot := _unconfirmed(db, survey, cluster, newest):
+            count = db.revision - max(alike, 1)
+            text = (
+                f"no db confirms its last {count} writes, and {forgot}'s disk was emptied or rolled back: the WALs may have "
+                f"other writes in the same terms"
+            )
+            findings.append(Finding(code="snapshot-unconfirmed", level="danger", subject=snapshot.path, text=text))
+            unconfirmed = max(unconfirmed, count)
         if newest.point.revision or newest.last:
             loss = _snapshot_loss(db, newest, alike)
             if beyond > 0:
@@ -65,7 +76,23 @@ def from_snapshots(
             loss = replace(loss, why=(*loss.why, TORN)).doubted(Reason("snapshot-no-checksum", TORN))
         # How far the cluster went on from a snapshot that is ahead of the disks, no log tells.
         out.append(_of_snapshot(snapshot, db, loss, BLIND_BUMP if beyond > 0 else bump_for(loss, 0, newest, cluster)))
-    return ahead, lacking, out
+    return ahead, lacking, unconfirmed, out
+
+
+def _unconfirmed(db: DbEvidence, survey: Survey, cluster: Electorate, newest: Newest) -> str:
+    """Return a member that may have voted twice, if a snapshot has writes that no db has applied; otherwise an empty string.
+
+    Only index and term tie those writes to the WALs. That is enough while each term has one leader, but a member that has
+    forgotten its vote can elect a second one.
+    """
+    applied = [
+        member.db.revision
+        for member in cluster.counted
+        if isinstance(member.db, DbEvidence) and member.db.sound and member.name not in cluster.diverged
+    ]
+    if not survey.verified or newest.log is None or db.revision <= max(applied, default=1):
+        return ""
+    return min((name for name, why in cluster.seen.excluded.items() if why.code in _FORGOT_ITS_VOTE), default="")
 
 
 def _may_be_torn(snapshot: SnapshotEvidence, db: DbEvidence, survey: Survey, cluster: Electorate) -> bool:

@@ -29,7 +29,7 @@ def ranked(
     if not sources and newest.log is not None:
         # The db of a removed member is what the cluster's log wrote, record by record, as far as it goes.
         sources = [source for member in cluster.removed for source in _of_member(member, newest, cluster)]
-    ahead, lacking, saved = from_snapshots(survey, newest, cluster, findings)
+    ahead, lacking, unconfirmed, saved = from_snapshots(survey, newest, cluster, findings)
     if newest.log is not None and own_words(cluster, "index")[0] > newest.last:
         findings.append(Finding(code="commit-ahead", level="danger", subject="cluster", text=text_of(newest.unproven)))
     wrote, who = own_words(cluster, "revision")
@@ -54,6 +54,10 @@ def ranked(
         # A snapshot that is itself ahead of the disks already has some of what they lack.
         more = [lacking if one.revision <= newest.point.revision else min(top - one.revision, lacking) for one in saved]
         saved = [_less(one, count, why) if one.revision < top else one for one, count in zip(saved, more, strict=True)]
+    if unconfirmed > lacking:
+        text = f"a snapshot has {unconfirmed} writes that no db confirms, and a disk was emptied or rolled back"
+        why = Reason("snapshot-unconfirmed", text)
+        sources, saved = ([_less(source, unconfirmed - lacking, why) for source in some] for some in (sources, saved))
     held, cut = newest.cut
     if cut:
         sources, saved = (
