@@ -216,8 +216,9 @@ def before_a_restore(cluster: Electorate, members: Sequence[MemberEvidence], rea
     urls = {
         url
         for member in cluster.counted
-        if isinstance(member.db, DbEvidence)
-        for peer in member.db.peers
+        for part in (member.db, member.log)
+        if isinstance(part, DbEvidence | LogEvidence)
+        for peer in part.peers
         for url in peer.peer_urls
     }
     # A restore without flags records localhost. The configurations still have the members' URLs; without any, the port tells.

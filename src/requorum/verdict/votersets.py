@@ -25,7 +25,8 @@ def voter_sets(
         highest = lead or max(logs.values(), key=lambda log: log.last)
         going_on = [log for name, log in logs.items() if name not in (*seen.excluded, *_left_by_their_dbs(counted))]
         lowest = min([log.commit for log in going_on] or [highest.commit])
-        sets = (*highest.voter_sets, *_hidden_change(next(member for member in counted if member.log is highest)))
+        hidden = _hidden_change(next(member for member in counted if member.log is highest))
+        sets = (*highest.voter_sets, *(hidden or _changes_read_elsewhere(highest, going_on)))
         in_force = [
             voter_set
             for number, voter_set in enumerate(sets)
@@ -101,6 +102,18 @@ def _hidden_change(member: MemberEvidence) -> tuple[VoterSet, ...]:
         return ()
     learners = tuple(sorted(peer.id for peer in db.peers if peer.learner))
     return (VoterSet(index=min(max(hidden), db.applied_index), voters=voters, learners=learners),)
+
+
+def _changes_read_elsewhere(highest: LogEvidence, logs: Sequence[LogEvidence]) -> tuple[VoterSet, ...]:
+    """Return the committed voter changes that other WALs have where the highest one is unreadable, after its last change."""
+    found = {
+        one.index: one
+        for log in logs
+        for one in log.voter_sets
+        if highest.voter_sets[-1].index < one.index <= log.commit
+        if any(run.first <= one.index <= run.last for run in highest.unreadable)
+    }
+    return tuple(found[index] for index in sorted(found))
 
 
 def not_over(sets: Sequence[VoterSet], counted: Sequence[MemberEvidence]) -> Sequence[VoterSet]:

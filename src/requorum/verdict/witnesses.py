@@ -120,7 +120,10 @@ def witnesses(
         if why:
             excluded[member.name] = why
     kept = [member for member in logs if member.name not in excluded]
-    suspects, text = _forgotten(kept, anew, logs, sets, over) if head is not None else ((), "")
+    committed = max(map(known_commit, logs), default=0)
+    # A rolled-back data dir lacks a committed entry like a recreated one, unless a leftover directory still has that entry.
+    lacking = anew | {one.name for one in logs if _folder_further(one) and not _folder_further(one, committed)}
+    suspects, text = _forgotten(kept, lacking, logs, sets, over) if head is not None else ((), "")
     if not suspects and head is not None:
         suspects, text = _without_votes(kept, anew, logs, sets, head)
     findings += [Finding(code="disk-rolled-back", level="danger", subject=name, text=text) for name in suspects]
@@ -159,13 +162,13 @@ def _copy_further(member: MemberEvidence, logs: Sequence[MemberEvidence]) -> str
     return further[0] if further and not runs_now(member) else ""
 
 
-def _folder_further(member: MemberEvidence) -> str:
-    """The same of a folder beside a member's data dir."""
+def _folder_further(member: MemberEvidence, reaching: int = 0) -> str:
+    """The same of a folder beside a member's data dir, if its WAL has the entry ``reaching``."""
     log = member.log
     assert isinstance(log, LogEvidence)
     for folder in member.around.folders if isinstance(member.around, Around) and not runs_now(member) else ():
         same = (folder.cluster_id, folder.member_id) == (log.cluster_id, log.member_id)
-        if same and folder.last_index > _end(member):
+        if same and folder.last_index > _end(member) and folder.last_index >= reaching:
             return folder.path
     return ""
 
