@@ -45,9 +45,10 @@ NOT_AHEAD = {
 AHEAD = {
     "commit": member(3, db(90), log(3, 102, commit=101)),
     "db without a WAL": member(3, db(117), GONE),
-    "runs without a leader": running(sound(3, 300)),
+    "answers without a leader": replace(sound(3, 300), live=alive(3, leader=0)),
 }
 MAY_BE_AHEAD = {
+    "runs but does not answer": running(sound(3, 300)),
     "one revision": member(3, db(90, revision=101), GONE),
     "one entry": member(3, db(101, revision=90), GONE),
     "commit beyond its own WAL": member(3, db(90), log(3, 95, commit=120)),

@@ -71,10 +71,15 @@ def ahead_of_live(survey: Survey, member: MemberEvidence) -> Ahead | None:
     if diverged and not any(of_one_log(member, other, survey.forks) for other in running.members):
         return diverged  # the fork point is in WAL files that were purged
     forks = [index for other in running.members if (index := fork_of(member, other, survey.forks))]
+    ahead = _commit_ahead(member, running, forks) or _revision_ahead(member, running)
+    if ahead and runs_now(member) and not isinstance(member.live, LiveEvidence) and not forks:
+        later = "its etcd runs but does not answer, and may have replicated writes since the others did"
+        ahead = diverged or _suspected(
+            member, "disk may be ahead", f"{ahead.detail}; {later}: stop it, then survey again"
+        )
     return (
         _forked_by_force(member, running, forks)
-        or _commit_ahead(member, running, forks)
-        or _revision_ahead(member, running)
+        or ahead
         or diverged
         or _unconfirmed(member, running, forks)
         or _voters_unknown(member, running)
