@@ -21,7 +21,7 @@ from requorum.procedures.replace import serves
 from requorum.proof import check as checks
 from requorum.proof import trends
 from requorum.proof.check import Check
-from requorum.proof.prove import Asked, Proof, WantsUser, compare
+from requorum.proof.prove import Asked, Different, Proof, WantsUser, compare
 from requorum.reports.survey import SurveyAndVerdict
 from requorum.run import lock
 from requorum.survey import history
@@ -51,7 +51,7 @@ class Checked:
 def check(world: World, *, powered_off: Sequence[str] = (), seen_revision: int = 0) -> Checked:
     """The members' status and hashes, certificates, clocks, alarms, quota, versions, room for a recovery."""
     judged = surveys.judged(surveys.survey_hosts(world, (), powered_off, in_full=False), seen_revision)
-    proof, fault, level = compared(world, judged.survey)
+    proof, fault, level, differ = comparison(world, judged.survey)
     report = checks.judge(
         judged.survey,
         judged.verdict,
@@ -60,6 +60,7 @@ def check(world: World, *, powered_off: Sequence[str] = (), seen_revision: int =
         level,
         world.inventory.accepted,
         [*_unfinished(world, judged.survey), *_ups(world, judged), *_over_time(world, judged.survey, proof)],
+        differ,
     )
     if last := ready.last(world.inventory):
         report = replace(report, ready_at=last.at, ready_state=last.state)
@@ -67,17 +68,22 @@ def check(world: World, *, powered_off: Sequence[str] = (), seen_revision: int =
 
 
 def compared(world: World, survey: Survey) -> tuple[Proof | None, str, Level]:
-    """What the members say, why they could not be compared, and how bad that is."""
+    """Return the result of :func:`comparison` without its last part."""
+    return comparison(world, survey)[:3]
+
+
+def comparison(world: World, survey: Survey) -> tuple[Proof | None, str, Level, bool]:
+    """Compare the serving members. Return the proof, why there is none, how bad that is, and whether their data differs."""
     asked = serving(world, survey)
     if not asked:
-        return None, "", "info"
+        return None, "", "info", False
     learners = [one.live.member_id for one in survey.members if isinstance(one.live, LiveEvidence) and one.live.learner]
     try:
-        return compare(asked, later=learners), "", "info"
+        return compare(asked, later=learners), "", "info", False
     except WantsUser as err:
-        return None, err.message, "warning"
+        return None, err.message, "warning", False
     except RequorumError as err:
-        return None, f"{err.message}; {err.hint}" if err.hint else err.message, "danger"
+        return None, f"{err.message}; {err.hint}" if err.hint else err.message, "danger", isinstance(err, Different)
 
 
 def serving(world: World, survey: Survey) -> list[Asked]:

@@ -97,8 +97,8 @@ def check_cluster(
     world: World, survey: Survey, wanted: Power, back_by: datetime.date | None
 ) -> tuple[list[Reason], list[Reason], bool]:
     """What speaks against a shutdown, what is only pointed out, and whether Kubernetes can be told."""
-    proof, fault, _ = check.compared(world, survey)
-    against = [Reason(code="members-not-compared", text=fault)] if fault else []
+    proof, fault, _, differ = check.comparison(world, survey)
+    against = [Reason(code="members-differ" if differ else "members-not-compared", text=fault)] if fault else []
     if proof and proof.alarms:
         against.append(Reason(code="alarm-active", text=f"alarm {', '.join(proof.alarms)}: requorum maintain"))
     pointed_out = [*procedure.under_way(survey)]

@@ -59,16 +59,17 @@ def judge(
     level: Level = "danger",
     accepted: Sequence[Accepted] = (),
     more: Sequence[Finding] = (),
+    differ: bool = False,
 ) -> Check:
     """``proof`` is the comparison of the members that serve, ``fault`` why there is none, and ``level`` how bad that is. ``more``
-    is what no survey tells."""
+    is what no survey tells. ``differ``: the fault is that the members hold different data."""
     findings = [
         replace(finding, text=finding.text + _MENDS.get(finding.name, ""))
         for finding in verdict.findings
         if finding.code != "process-holds-files"
     ]
     wrong: list[tuple[FindingCode, Level, str]] = [
-        ("members-not-compared", level, fault),
+        ("live-data-differs" if differ else "members-not-compared", level, fault),
         ("alarm-active", "danger", proof.refuses_writes if proof else ""),
     ]
     first = [Finding(code=code, level=how, subject="cluster", text=text) for code, how, text in wrong if text]

@@ -229,7 +229,7 @@ FINDINGS: Final[Mapping[FindingCode, str]] = {
     "disks-swapped": "Members have each other's disks.",
     "shutdown-covers-truncation": "A WAL file is truncated, but every disk matches the shutdown record.",
     "shutdown-snapshot": "The cluster was shut down, and a snapshot was saved before that.",
-    "members-not-compared": "The running members could not be compared, or they differ.",
+    "members-not-compared": "The running members could not be compared.",
     "member-behind": "A member has not applied all entries.",
     "member-not-serving": "Some members do not serve, although a quorum does.",
     "shut-down": "The cluster was shut down and has not been started since.",
