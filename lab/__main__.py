@@ -12,7 +12,7 @@ from typing import Any
 
 import click
 
-from lab import containerd, crictl, etcds, kubernetes, load, network, promtool, roles, rootfs, walreaders
+from lab import containerd, crictl, etcds, kubernetes, load, network, promtool, python38, roles, rootfs, walreaders
 from lab.lab import Lab
 from lab.options import Options
 from lab.programs import LabError
@@ -103,6 +103,7 @@ def prepare(everything: bool) -> None:
             Lab.prepare(wanted.checked())
         rootfs.install_programs(rootfs.FOR_TESTS)
     promtool.fetched()
+    python38.fetched()
     if everything:
         for minor in walreaders.MODULES:
             walreaders.program_of(minor)

@@ -9,11 +9,11 @@ from lab.rootfs import BUILD_SECONDS
 
 
 def install(prefix: Path, packages: Iterable[str], *options: str) -> None:
-    """Copy exactly these packages, without their dependencies, into a new directory; raises LabError."""
+    """Copy packages into a new directory; raises LabError. ``options`` are micromamba's."""
     if not shutil.which("micromamba"):
         raise LabError(
             f"micromamba is not on the PATH; it is needed to download {', '.join(packages)} from conda-forge",
             "install micromamba, then rerun the command",
         )
-    flags = ("--yes", "--quiet", "--no-deps", "--always-copy", "--override-channels", "--channel", "conda-forge")
+    flags = ("--yes", "--quiet", "--always-copy", "--override-channels", "--channel", "conda-forge")
     run(["micromamba", "create", *flags, "--prefix", prefix, *options, *packages], seconds=BUILD_SECONDS)

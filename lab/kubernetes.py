@@ -36,7 +36,9 @@ def binaries(version: str = VERSION) -> Path:
 def _download(version: str, folder: Path) -> None:
     print(f"downloading Kubernetes {version} into {folder}", file=sys.stderr)
     with workplace(folder) as work:
-        conda.install(work / "prefix", [f"kubernetes-{part}={version}" for part in ("server", "node", "client")])
+        conda.install(
+            work / "prefix", [f"kubernetes-{part}={version}" for part in ("server", "node", "client")], "--no-deps"
+        )
         (work / "programs").mkdir()
         for program in PROGRAMS:
             (work / "prefix/bin" / program).rename(work / "programs" / program)

@@ -36,7 +36,7 @@ def parts() -> list[dict[str, Any]]:
 def _fetch(folder: Path) -> None:
     with rootfs.workplace(folder) as work:
         whole, kept, found = work / "whole", work / "kept", []
-        conda.install(whole, PINS, "--platform", "linux-64", "--relocate-prefix", PREFIX)
+        conda.install(whole, PINS, "--no-deps", "--platform", "linux-64", "--relocate-prefix", PREFIX)
         common.remove(whole, "conda-meta/pip-*", "lib/*/site-packages/*")  # pip comes along unasked
         for path in sorted(whole.glob("conda-meta/*.json")):
             package = json.loads(path.read_text())

@@ -34,9 +34,9 @@ pytestmark = pytest.mark.timeout(300)
 class Agent:
     """The agent as a process of its own, with nothing of this environment in it."""
 
-    def __init__(self, folder: Path) -> None:
+    def __init__(self, folder: Path, python: str | Path = sys.executable) -> None:
         self.child = subprocess.Popen(
-            [sys.executable, "-I", "-S", "-u", "-c", bundle.BOOT],
+            [python, "-I", "-S", "-u", "-c", bundle.BOOT],
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,
             env={"PATH": programs.PATH},

@@ -138,6 +138,9 @@ try:
 except ImportError as err:
     none("has no module %s (python3-minimal?)" % err.name)
 import os
+if not hasattr(os, "memfd_create"):  # a Python built against an old C library
+    if not hasattr(ctypes.CDLL(None), "memfd_create"): none("has no memfd_create")
+    os.memfd_create = lambda name: ctypes.CDLL(None).memfd_create(name.encode(), 1)
 sys.dont_write_bytecode = True
 size = int(sys.stdin.buffer.readline())
 fd = os.memfd_create("requorum")

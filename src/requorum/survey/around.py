@@ -189,8 +189,9 @@ class _Look:
         )
         for place in (path, *within_it):
             real = os.path.realpath(place)
-            surveyed = {real, real.removesuffix("/member")} & self.others
-            known = {real, f"{real}/member", real.removesuffix("/member")} & {*self.folders}
+            data_dir = os.path.dirname(real) if real.endswith("/member") else real
+            surveyed = {real, data_dir} & self.others
+            known = {real, f"{real}/member", data_dir} & {*self.folders}
             if surveyed or real.startswith(f"{self.data_dir}.requorum/") or known:
                 continue
             if datadir.holds_member(real) or datadir.holds_member(f"{real}/member"):

@@ -10,6 +10,7 @@ import base64
 import os
 import time
 from collections.abc import Sequence
+from typing import Tuple
 
 from requorum.etcd import client
 from requorum.etcd.binaries import Binaries
@@ -23,7 +24,7 @@ PAGE_SECONDS = 10.0
 PAGE = 1000
 MOST_KEYS = 50_000
 """So many are compared, those that were created last."""
-_Key = tuple[int, int, bytes]
+_Key = Tuple[int, int, bytes]
 """The revisions of its creation and of its last change, and its name."""
 
 

@@ -1,0 +1,48 @@
+"""The code that is sent to hosts runs on a real Python 3.8. Static checks miss methods and aliases that it lacks."""
+
+import subprocess
+
+import pytest
+
+from lab import python38
+from requorum.hosts import bundle
+from requorum.survey import around, disks
+
+from .test_agent import Agent
+
+pytestmark = pytest.mark.slow
+
+IMPORT_ALL = """
+import importlib, sys, zipfile
+sys.path.insert(0, sys.argv[1])
+import requorum.hosts.old_python
+for name in zipfile.ZipFile(sys.argv[1]).namelist():
+    if name.startswith("requorum/") and name.endswith(".py"):
+        print(importlib.import_module(name[:-3].replace("/__init__", "").replace("/", ".")).__name__)
+"""
+
+
+def test_every_module_imports(tmp_path):
+    (tmp_path / "bundle.zip").write_bytes(bundle.made())
+    argv = [python38.fetched(), "-I", "-c", IMPORT_ALL, tmp_path / "bundle.zip"]
+    done = subprocess.run(argv, capture_output=True, text=True, timeout=120, check=False)
+    assert done.returncode == 0, done.stderr
+    assert "requorum.survey.served" in done.stdout.split()
+
+
+@pytest.mark.parametrize("read", [disks.read_member, around.look], ids=["data dir", "leftovers"])
+def test_a_disk_reads_the_same_as_here(read, disks_with_a_copy, tmp_path):
+    agent = Agent(tmp_path, python38.fetched())
+    try:
+        assert agent.hello["hello"][:2] == [3, 8]
+        options = {"in_full": True} if read is disks.read_member else {}
+        assert agent.call(read, *disks_with_a_copy, **options) == read(*disks_with_a_copy, **options)
+    finally:
+        agent.end()
+
+
+@pytest.fixture
+def disks_with_a_copy(disks):
+    """The data dir and WAL dir of a member that has another member's data dir next to its own."""
+    (disks / "m2/data").rename(disks / "m1/data.bak")
+    return str(disks / "m1/data"), str(disks / "m1/data/member/wal")
