@@ -3,6 +3,7 @@
 import dataclasses
 import os
 import shutil
+import struct
 from pathlib import Path
 
 import pytest
@@ -71,3 +72,34 @@ def told(disks: Path, segment: Path, bare: tuple[str, ...]) -> tuple[object, ...
     piece = Piece(member="m2", first=own.last_index - 5, last=own.last_index, why="")
     entries = [*merging.fetch([piece], lambda name: (connections[name], own.wal_dir))]
     return own.runs, own.last_index, own.commit, own.refusals, entries
+
+
+@pytest.mark.parametrize("replaced", [False, True], ids=["at rest", "written meanwhile"])
+def test_a_db_that_is_written_while_it_is_fetched_is_not_believed(disks, tmp_path, replaced):
+    """Its pages are fetched one by one, and etcd reuses them: a mix of two states looked like a db that contradicts the others."""
+    db = disks / "m1/data/member/snap/db"
+    later = tmp_path / "later"
+    shutil.copy(db, later)
+    if replaced:
+        advance_txid(later, 2)
+    tail = tmp_path / "bin/tail"  # the host's db moves on right after its first pages were fetched
+    tail.parent.mkdir()
+    tail.write_text(f'#!/bin/sh\n{shutil.which("tail")} "$@"\n[ ! -e {later} ] || mv {later} {db}\n')
+    tail.chmod(0o755)
+    host = Shell("m1", lambda script, words: _open(f"PATH={tail.parent}:$PATH; {script}", words))
+    read = gather.read_dir(host, str(disks / "m1/data"), "m1", wal_dir="", in_full=False)
+    assert not later.exists()
+    assert isinstance(read.log, LogEvidence)
+    assert (read.db.code == "changed") if replaced else read.db.sound
+
+
+def advance_txid(path, count):
+    """Raise the transaction id in both meta pages of a db, and renew their FNV-1a checksums."""
+    raw = bytearray(path.read_bytes())
+    for start in (16, 4096 + 16):
+        struct.pack_into("<Q", raw, start + 48, struct.unpack_from("<Q", raw, start + 48)[0] + count)
+        digest = 0xCBF29CE484222325
+        for byte in raw[start : start + 56]:
+            digest = (digest ^ byte) * 0x100000001B3 % (1 << 64)
+        struct.pack_into("<Q", raw, start + 56, digest)
+    path.write_bytes(raw)

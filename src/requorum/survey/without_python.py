@@ -142,10 +142,30 @@ def _db(host: Shell, path: str, here: Path, *, in_full: bool) -> DbEvidence | Un
         for number in wanted:
             _fetch(host, path, here, number * page, TOGETHER * page)
         fetched |= wanted
+    if _overtaken(host, path, here, facts):
+        here.unlink()  # the WAL must not be aligned with it either
+        return Unknown(
+            code="changed", unknown=f"{path}: a running etcd changes it faster than it can be read without Python"
+        )
     db = disks.db_evidence(facts, None, facts.consistent_index)
     faults = tuple(dataclasses.replace(fault, path=path) for fault in db.faults)
     db = dataclasses.replace(db, path=path, faults=faults)
     return _checked(host, db) if in_full else db
+
+
+def _overtaken(host: Shell, path: str, here: Path, facts: dbfile.DbFacts) -> bool:
+    """Return whether etcd may have reused pages while they were fetched, by the rule of :func:`dbfile.read_facts`."""
+    metas = here.with_name("metas")
+    with metas.open("wb") as file:
+        file.truncate(here.stat().st_size)
+    _fetch(host, path, metas, 0, 2 * FIRST_PAGE)
+    try:
+        with bbolt.Bolt(str(metas)) as bolt:
+            return bolt.meta.txid >= facts.txid + (1 if facts.damage else 2)
+    except EtcdFileError:
+        return True
+    finally:
+        metas.unlink()
 
 
 def _fetch(host: Shell, path: str, here: Path, offset: int, size: int) -> bool:

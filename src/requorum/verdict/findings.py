@@ -211,10 +211,11 @@ def _faults(member: MemberEvidence, *, unseen: bool) -> list[Finding]:
     for part, what in (("log", member.log), ("db", member.db)):
         if isinstance(what, Unknown):
             if what.unknown and not (part == "log" and isinstance(member.db, Unknown)):
-                text = f"{f'{part} not read' if unseen else f'no {part}'}: {what.unknown}"
+                unread = unseen or what.code == "changed"
+                text = f"{f'{part} not read' if unread else f'no {part}'}: {what.unknown}"
                 out.append(
                     Finding(
-                        code=_NOT_READ[part] if unseen else _MISSING[part],
+                        code=_NOT_READ[part] if unread else _MISSING[part],
                         level="warning",
                         subject=member.name,
                         text=text,
