@@ -63,17 +63,24 @@ def cache() -> Path:
 
 def install_programs(needed: Mapping[str, str] = NEEDED) -> None:
     """Install the Debian packages of the programs that are run on this machine, if any is missing."""
-    missing = sorted({package for program, package in needed.items() if not shutil.which(program)})
-    if not missing:
+    if all(map(shutil.which, needed)):
         return
-    print(f"installing {' '.join(missing)}", file=sys.stderr)
-    env = {**os.environ, "DEBIAN_FRONTEND": "noninteractive"}
-    run(["apt-get", "-qq", "update"], seconds=BUILD_SECONDS, env=env)
-    run(
-        ["apt-get", "-qq", "install", "-y", "--no-install-recommends", *missing],
-        seconds=BUILD_SECONDS,
-        env=env,
-    )
+    with locked("apt"):  # apt fails, instead of waiting, when two tests ask at once
+        missing = sorted({package for program, package in needed.items() if not shutil.which(program)})
+        if missing:
+            print(f"installing {' '.join(missing)}", file=sys.stderr)
+            env = {**os.environ, "DEBIAN_FRONTEND": "noninteractive"}
+            for words in (["update"], ["install", "-y", "--no-install-recommends", *missing]):
+                run(["apt-get", "-qq", *words], seconds=BUILD_SECONDS, env=env)
+
+
+@contextmanager
+def locked(name: str) -> Iterator[None]:
+    """Hold a lock in the cache directory against other processes."""
+    cache().mkdir(parents=True, exist_ok=True)
+    with (cache() / f"{name}.lock").open("w") as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        yield
 
 
 def built(more: Sequence[str] = ()) -> Path:
@@ -88,9 +95,7 @@ def kept(name: str, recipe: Sequence[str], build: Callable[[Path], None]) -> Pat
     folder = cache() / f"{name}-{hashlib.sha256(chr(10).join(recipe).encode()).hexdigest()[:12]}"
     if folder.is_dir():
         return folder
-    cache().mkdir(parents=True, exist_ok=True)
-    with (cache() / f"{name}.lock").open("w") as lock:
-        fcntl.flock(lock, fcntl.LOCK_EX)
+    with locked(name):
         if not folder.is_dir():
             build(folder)
     return folder
