@@ -119,8 +119,11 @@ def test_one_member_has_too_little(requorum: Requorum, made: Make) -> None:
     fill(full, keys=MOST)
     killed(full)
     output = recovered(requorum, full).out
+    report = json.loads(output)
+    for part in (report, report["proof"]):
+        assert [reason["code"] for reason in part["warning_reasons"]].count("quota-freed") == 1
     raised = re.findall(r"(m\d)'s quota-backend-bytes was raised to (\d+)", output)
-    assert [name for name, _ in raised] == ["m2", "m2"], "in the proof, and in the report"
+    assert {name for name, _ in raised} == {"m2"}
     assert f"quota-backend-bytes: {raised[0][1]}\n" in full.members[1].config.read_text()
     assert int(raised[0][1]) > QUOTA
 

@@ -92,6 +92,7 @@ def test_three_healthy_members_under_load(requorum: Requorum, three: Cluster) ->
 
 
 @pytest.mark.parametrize("taken", [False, True])
+@pytest.mark.slow
 def test_settings_that_were_changed_since_the_start(requorum: Requorum, three: Cluster, taken: bool) -> None:
     """A member is asked where it listens, not where its file says that it will after its next start: nobody may be there, or
     another member."""

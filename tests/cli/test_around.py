@@ -49,6 +49,7 @@ def lose(three: Cluster) -> None:
 
 @pytest.mark.etcd
 @pytest.mark.parametrize("where", ["snapshot.db", "backup/etcd 1.snapshot", "member/snap/saved", "../beside.db"])
+@pytest.mark.slow
 def test_a_snapshot_that_lies_there(requorum: Requorum, three: Cluster, where: str) -> None:
     """In or beside a data dir, under any name: it is a source by itself, and a whole recovery may go from it alone."""
     path = three.members[1].data_dir / where
@@ -114,6 +115,7 @@ def test_a_log_that_nothing_leads_to_any_more(requorum: Requorum, one: Cluster) 
 
 @pytest.mark.etcd
 @pytest.mark.parametrize("name", ["member.bak", "member-20240101", "old member"])
+@pytest.mark.slow
 def test_a_member_folder_of_another_name(requorum: Requorum, one: Cluster, name: str, tmp_path: Path) -> None:
     """It is named beside a new, empty one, and taken as a data dir is: the same comes of it."""
     aside = one.data / name
@@ -323,6 +325,7 @@ def _flags(cluster: Cluster) -> list[str]:
 @pytest.mark.parametrize(
     ("lost", "how"), [*(("deleted", how) for how in STARTED), ("moved", "config"), ("moved", "flag=")]
 )
+@pytest.mark.slow
 def test_files_that_went_while_etcd_runs(requorum: Requorum, one: Cluster, how: str, lost: str) -> None:
     """However it was started: it is seen to run on that data dir, and what it holds is a danger with the way out."""
     words, more, folder = STARTED[how](one)

@@ -227,6 +227,7 @@ def test_a_strange_lock(requorum: Requorum, one: Cluster, text: str) -> None:
 
 @pytest.mark.etcd
 @pytest.mark.parametrize("kind", ["empty", "zeroes"])
+@pytest.mark.slow
 def test_a_lost_journal_does_not_cost_the_old_data(requorum: Requorum, one: Cluster, kind: str) -> None:
     """When the journal of a finished run is lost, a rollback succeeds only if the old data is back, and cleanup keeps it."""
     clusters.spoil_log(one.first)

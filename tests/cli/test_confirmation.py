@@ -27,6 +27,7 @@ def test_the_right_name(one: Cluster, on_terminal: Ask) -> None:
     [b"\n", b"y\n\n", b"\x04", b"\x03"],
     ids=["enter", "y", "ctrl-d", "ctrl-c"],
 )
+@pytest.mark.slow
 def test_anything_else(requorum: Requorum, one: Cluster, on_terminal: Ask, answer: bytes) -> None:
     """The run stops with everything fenced and no data changed; it can be resumed, or rolled back."""
     clusters.spoil_log(one.first)

@@ -134,6 +134,7 @@ def test_a_wal_dir_inside_the_data_dir(requorum: Requorum, one: Cluster) -> None
 
 @pytest.mark.root
 @pytest.mark.parametrize("spoil", [True, False], ids=["rebuild", "start as is"])
+@pytest.mark.slow
 def test_a_log_on_a_disk_of_its_own(requorum: Requorum, one: Cluster, spoil: bool) -> None:
     """A disk mounted at member/wal keeps its mount: else the next boot would mount the old log over the new data."""
     if spoil:
@@ -235,6 +236,7 @@ def test_links_and_mounts(requorum: Requorum, one: Cluster, layout: str, kind: s
 
 
 @pytest.mark.parametrize("kind", ["rebuild", "start as is"])
+@pytest.mark.slow
 def test_what_others_put_there(requorum: Requorum, one: Cluster, kind: str) -> None:
     """etcd's config, its certificates, a backup and a hard link to the db: each stays where it is, to the byte, from the
     recovery to the cleanup; etcd runs with them meanwhile."""

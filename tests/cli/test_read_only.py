@@ -35,6 +35,7 @@ def _serve(members: list[Member]) -> list[int]:
 
 
 @pytest.mark.parametrize("kind", ["rebuild", "start as is"])
+@pytest.mark.slow
 def test_it_testifies(requorum: Requorum, three: Cluster, kind: str) -> None:
     """Refused with what to do; typed so, the others are recovered, with what its disk alone holds where theirs are lost."""
     sick = clusters.lowest(three)  # else the others could not start as they are

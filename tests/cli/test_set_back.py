@@ -113,6 +113,7 @@ def _forget_the_beginning(three: Cluster, members: Sequence[Member]) -> None:
 
 
 @pytest.mark.parametrize("since", [20, 20 * LOST])
+@pytest.mark.slow
 def test_what_an_old_disk_holds_of_before_a_restore(requorum: Requorum, three: Cluster, since: int) -> None:
     """Two members were restored by hand from an older backup, long ago: the third, which nobody wiped, still holds what was
     written after that backup, whether it counts more revisions than they do now or fewer, or theirs were raised."""

@@ -215,6 +215,7 @@ def with_users(request: pytest.FixtureRequest, one: Cluster) -> Cluster:
 
 
 @pytest.mark.etcd
+@pytest.mark.slow
 def test_users_and_roles(requorum: Requorum, with_users: Cluster, tmp_path: Path) -> None:
     """With authentication in force nothing could be proven: refused before anything is begun, and said why. A snapshot is made
     all the same, with the users in it, for who restores it by hand."""

@@ -13,6 +13,7 @@ from .process import Requorum
 
 @pytest.mark.etcd
 @pytest.mark.parametrize("members", ["one", "three"])
+@pytest.mark.slow
 def test_two_runs_at_once(requorum: Requorum, members: str, request: pytest.FixtureRequest) -> None:
     """Of two recoveries started in the same instant exactly one proceeds; the other ends with 8 and names it."""
     made: Cluster = request.getfixturevalue(members)

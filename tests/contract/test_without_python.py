@@ -76,7 +76,7 @@ def told(disks: Path, segment: Path, bare: tuple[str, ...]) -> tuple[object, ...
 
 @pytest.mark.parametrize("replaced", [False, True], ids=["at rest", "written meanwhile"])
 def test_a_db_that_is_written_while_it_is_fetched_is_not_believed(disks, tmp_path, replaced):
-    """Its pages are fetched one by one, and etcd reuses them: a mix of two states looked like a db that contradicts the others."""
+    """Its pages are fetched one by one, and etcd reuses them: a mix of two states must not count as evidence."""
     db = disks / "m1/data/member/snap/db"
     later = tmp_path / "later"
     shutil.copy(db, later)
