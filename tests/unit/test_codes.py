@@ -265,6 +265,12 @@ CASES = [
     ("no-start:peer-urls-changed", survey(changed(sound(1), config=MOVED), sound(2), lost(3))),
     ("member-removed", survey(sound(1, 95), *(member(n, db(90), log(n, 100, sets=REMOVED)) for n in (2, 3)))),
     ("left:member-removed", survey(*(member(n, db(90), log(n, 100, commit=95, sets=REMOVED)) for n in THREE))),
+    (
+        "doubt:removed-member-ahead",
+        survey(
+            member(1, db(90, revision=300), log(1, 95)), *(member(n, db(90), log(n, 100, sets=REMOVED)) for n in (2, 3))
+        ),
+    ),
     ("learner no-start:learner-ahead", learner_ahead()),
     ("other-cluster", m1(log={"cluster_id": 0xBAD, "restored_at": None})),
     ("lone-member rule:lone-member", survey(member(1, db(9), log(1, 9, sets=ONE)), lost(2), lost(3))),

@@ -137,6 +137,8 @@ def newest_of(survey: Survey, cluster: Electorate, together: tuple[MergedLog, ..
         cut=cut,
     )
     reach = best.revision + behind(newest, best.index)[0]
+    if not why and (ahead := unproven.removed_member_ahead(cluster, reach)):
+        newest = replace(newest, unproven=ahead, strangers=(*newest.strangers, *asides.gone(cluster, compared)))
     apart = newest.apart or unproven.beyond_the_logs(cluster, last, reach)
     return replace(newest, apart=apart or unproven.before_a_restore(cluster, members, reach))
 

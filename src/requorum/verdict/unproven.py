@@ -192,6 +192,21 @@ def behind_a_cut(cluster: Electorate, told: int) -> tuple[int, Doubt | None]:
     )
 
 
+def removed_member_ahead(cluster: Electorate, reach: int) -> Doubt | None:
+    """Find a removed member whose db is beyond ``reach``, the highest revision that the cluster's own disks lead to.
+
+    A member that leaves in the ordinary way is never ahead, so it was forced out, or it ran on other data.
+    """
+    for member in cluster.gone:
+        if isinstance(member.db, DbEvidence) and member.db.sound and member.db.last_revision > reach:
+            return Reason(
+                "removed-member-ahead",
+                f"{member.name} was removed from the cluster, but its db is at revision {member.db.last_revision} and the "
+                f"remaining members reach only {reach}",
+            )
+    return None
+
+
 def beyond_the_logs(cluster: Electorate, last: int, reach: int) -> Doubt | None:
     """That a db without a log goes further than all that is followed, by its index (beyond entry ``last``) and by its revision
     (beyond ``reach``), and holds other records: it was put there, and served since."""
