@@ -12,7 +12,7 @@ import click
 
 from lab import etcds, rootfs
 from lab.programs import LabError
-from requorum.errors import RequorumError
+from requorum.errors import INTERRUPTED, RequorumError
 from tests.suites.selection import ETCD, INTEGRATION, QUICK, SOAK
 
 ROOT = Path(__file__).parents[2]
@@ -29,13 +29,15 @@ NO_TESTS = 5
 
 def run(*commands: list[str]) -> int:
     """Run commands in turn until one fails, and return its exit code."""
-    for argv in commands:
-        with subprocess.Popen(argv, cwd=ROOT) as child:
-            interrupt = signal.signal(signal.SIGINT, signal.SIG_IGN)  # the child gets Ctrl-C too, and cleans up
-            child.wait()
-            signal.signal(signal.SIGINT, interrupt)
-        if child.returncode:
-            return child.returncode
+    interrupts = []
+    signal.signal(signal.SIGINT, lambda *_: interrupts.append(1))  # the child gets Ctrl-C too, and cleans up
+    try:
+        for argv in commands:
+            code = subprocess.run(argv, cwd=ROOT, check=False).returncode
+            if code or interrupts:
+                return INTERRUPTED if interrupts else code
+    finally:
+        signal.signal(signal.SIGINT, signal.default_int_handler)
     return 0
 
 
@@ -117,12 +119,11 @@ def soak(minutes: float | None, jobs: int, only_list: bool, pattern: str) -> Non
         raise click.UsageError(f"REQUORUM_SEED must be a whole number, not {seed!r}")
     words = [f"--matching={pattern}", *([f"--minutes={minutes}"] if minutes else [])]
     if only_list:
-        code = run([*PYTEST, "--suite", SOAK, "--collect-only", "-qqq", *words])
+        code = run([*PYTEST, "--suite", SOAK, "--order", "-q", "--no-summary", *words])
     else:
         click.echo(f"seed {seed}")
         if os.geteuid() == 0:
             rootfs.install_programs(rootfs.NEEDED | rootfs.FOR_TESTS)
-        use_etcd(SOAK)
         code = run([*PYTEST, *suite(SOAK, jobs), *words])
     if code == NO_TESTS:
         raise LabError(

@@ -17,6 +17,7 @@ SUMMARY = pytest.StashKey[str]()
 def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption("--suite", choices=selection.SUITES, help="run this suite only")
     parser.addoption("--matching", default="", help="with --suite: only tests whose id contains this text")
+    parser.addoption("--order", action="store_true", help="with --suite soak: list the tests instead of running them")
     parser.addoption("--minutes", type=float, default=math.inf, help="with --suite soak: start no test after this time")
 
 

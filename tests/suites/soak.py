@@ -25,10 +25,13 @@ class Soak:
         by_id = {item.nodeid: item for item in items}
         items[:] = [by_id[test] for test in self.history.ordered(list(by_id), self.seed)]
 
-    def pytest_report_collectionfinish(self, config: pytest.Config, items: list[pytest.Item]) -> list[str]:
-        if not config.getoption("--collect-only"):
-            return []
-        return [f"{_day(self.history.passed.get(item.nodeid)):16}  {item.nodeid}" for item in items]
+    @pytest.hookimpl(tryfirst=True)
+    def pytest_runtestloop(self, session: pytest.Session) -> bool | None:
+        if not session.config.getoption("--order"):
+            return None
+        for item in session.items:
+            print(f"{_day(self.history.passed.get(item.nodeid)):16}  {item.nodeid}")
+        return True
 
     @pytest.hookimpl(tryfirst=True)
     def pytest_runtest_protocol(self, item: pytest.Item) -> bool | None:
