@@ -76,6 +76,8 @@ def test_snapshot_and_confirmation_precede_any_change(third):
         ((serving(1, ()), serving(2, ()), damaged(3)), "members-unknown"),
         ((serving(1, (), db=db(90, auth=True)), serving(2, ()), damaged(3)), "auth-enabled"),
         ((serving(1), stopped(2), damaged(3)), "no-quorum"),
+        ((serving(1), stopped(2), serving(3)), "member-healthy"),
+        ((serving(1), stopped(2), serving(3, log=damaged(3).log)), "quorum-at-risk"),
         ((serving(1), serving(2, live={"learner": True}), damaged(3)), "no-quorum"),
         ((serving(1, WITH_LEARNER), serving(2, WITH_LEARNER), damaged(3)), "learner-exists"),
         ((*QUORUM, stopped(3, 5000)), "stopped-disk-ahead"),
@@ -99,7 +101,7 @@ def test_unsafe_replacement_is_refused(members, code):
 @pytest.mark.parametrize(
     ("others", "on", "code", "exit_code"),
     [
-        ((SPARE,), "", "usage", 2),
+        ((SPARE,), "", "not-a-member", 2),
         ((SPARE,), "host9", "usage", 2),
         ((replace(SPARE, live=alive(4, leader=0, cluster=7)),), "host4", "member-running", 4),
         ((unreachable(3), SPARE), "host4", "member-unreachable", 4),
@@ -140,6 +142,7 @@ def test_replacement_completes_a_partial_member_change(listed, removed):
     ("listed", "up", "down", "on"),
     [
         pytest.param((1, 2, 3, 4, 5), (1, 2, 5), (damaged(3), stopped(4)), "host4", id="host of a stopped voter"),
+        pytest.param((1, 2, 3), (1, 2), (damaged(3),), "host1", id="host of a running voter"),
         pytest.param((1, 2, 4), (1, 2), (stopped(4),), "host4", id="the same, and m3 was removed"),
         pytest.param((1, 2, 4), (1, 2, 4), (damaged(3, config={"peer_urls": (url(2),)}),), "", id="copied URL"),
         pytest.param((1, 2, 3), (1, 2), (damaged(3, config={"peer_urls": (url(2),)}),), "", id="copied URL, listed"),

@@ -82,7 +82,7 @@ class Operator:
             raise Refused(
                 "stdin is not a terminal, so nobody can be asked",
                 code="no-terminal",
-                hint="to run it unattended: --yes --confirm NAME (`requorum plan` prints the name)",
+                hint="to run it unattended: --yes --confirm NAME (NAME is verdict.cluster in `requorum survey -o json`)",
             )
 
     def gate_name(self, cluster: str) -> None:

@@ -56,14 +56,15 @@ def replace_plan(
     members = [planned_member(member, "keep", "", survey, tools, run) for member in live]
     if not on and all(member.pod_image for member in members) and (lost := _lost(survey, name, powered_off)):
         old = old or next((peer for peer in listed if peer.name == lost), None)
-        _gate_quorum(listed, live, old, name)
+        _gate_quorum(survey, listed, old, name)
         plan = new_plan(survey, verdict, run, tools, tuple(members), tuple(powered_off))
         return _removal(replace(plan, least_revision=_revision(live)), old.name if old else lost, old, listed)
     target = _target(survey, name, on, listed)
     old = old or _listed_under_another_name(survey, listed, target, name)
-    _gate_quorum(listed, live, old, name)
-    _gate(survey, listed, old, target, name, on, powered_off)
+    _gate_healthy(survey, listed, name)
+    _gate_quorum(survey, listed, old, name)
     _gate_identity(listed, old, target, name)
+    _gate(survey, listed, old, target, name, on, powered_off)
     if refusal := hazards.coded_refusal(survey, [target]):
         raise Refused(refusal.text, code=refusal.code, hint=refusal.hint)
     assert isinstance(target.config, MemberConfig)
@@ -237,6 +238,7 @@ def _target(survey: Survey, name: str, on: str, listed: Sequence[Peer]) -> Membe
         )
         raise UsageError(
             f"no surveyed member is called {name}",
+            code="not-a-member",
             hint=f"known: {known}; a new host in its place: --with HOST",
         )
     return member
@@ -260,14 +262,16 @@ def _listed_under_another_name(
 
 def _gate_identity(listed: Sequence[Peer], old: Peer | None, target: MemberEvidence, name: str) -> None:
     """Refuse a target that is configured as a member that stays: the run would take its place and set its data aside."""
-    assert isinstance(target.config, MemberConfig)
+    if not isinstance(target.config, MemberConfig):
+        return
     for peer in listed:
         if peer is not old and (peer.name == target.config.name or set(peer.peer_urls) & set(target.config.peer_urls)):
             other = peer.name or f"{peer.id:x}"
             raise Refused(
                 f"{target.host} cannot replace {name}: its configuration has the name or peer URL of the member {other}",
                 code="target-is-member",
-                hint=f"give the etcd on {target.host} its own name and peer URL, or choose another host with --with HOST",
+                hint=f"choose another host with --with HOST; or, if {target.host} is not {other}'s host, correct the name and "
+                f"peer URL in its etcd configuration",
             )
 
 
@@ -289,9 +293,18 @@ def why_down(survey: Survey, name: str) -> str:
     return member.live.unknown if isinstance(member.live, Unknown) else "it serves"
 
 
-def _gate_quorum(listed: Sequence[Peer], live: Sequence[MemberEvidence], old: Peer | None, name: str) -> None:
+def _gate_healthy(survey: Survey, listed: Sequence[Peer], name: str) -> None:
+    here = next((member for member in survey.members if member.name == name), None)
+    if here is not None and serves(here) and not (would_not_restart(here) or _is_corrupt(survey, here, listed)):
+        raise Refused(
+            f"{name} serves and has a leader: there is nothing to replace", code="member-healthy", hint=_NEVER
+        )
+
+
+def _gate_quorum(survey: Survey, listed: Sequence[Peer], old: Peer | None, name: str) -> None:
+    """Refuse unless a quorum serves now, counting the member to replace, and would still serve without it."""
     voters = [peer for peer in listed if not peer.learner]
-    alive = {member.live.member_id for member in live if isinstance(member.live, LiveEvidence)}
+    alive = {one.live.member_id for one in survey.members if serves(one) and isinstance(one.live, LiveEvidence)}
     serving = [peer for peer in voters if peer.id in alive]
     if len(serving) < majority(len(voters)):
         raise Refused(
@@ -299,10 +312,12 @@ def _gate_quorum(listed: Sequence[Peer], live: Sequence[MemberEvidence], old: Pe
             code="no-quorum",
             hint="without quorum the cluster is recovered: requorum recover",
         )
-    left = len(voters) - (1 if old is not None and not old.learner else 0)
-    if left < 1 or len(serving) < majority(left):
+    staying = len([peer for peer in serving if peer is not old])
+    if staying < majority(len(voters)):
         raise Refused(
-            f"without {name} {len(serving)} of {left} voters would serve: quorum would be lost", code="quorum-at-risk"
+            f"without {name} only {staying} of {len(voters)} voters would serve: quorum would be lost",
+            code="quorum-at-risk",
+            hint="first start or replace the members that are down; requorum check names them",
         )
 
 
@@ -324,10 +339,6 @@ def _gate(
             hint="let it be promoted, or remove it, first",
         )
     here = next((member for member in survey.members if member.name == name), None)
-    if here is not None and serves(here) and not (would_not_restart(here) or _is_corrupt(survey, here, listed)):
-        raise Refused(
-            f"{name} serves and has a leader: there is nothing to replace", code="member-healthy", hint=_NEVER
-        )
     if not target.reachable or isinstance(target.config, Unknown) or isinstance(target.place, Unknown):
         why = next((part.unknown for part in (target.config, target.place) if isinstance(part, Unknown)), "unreachable")
         raise Refused(
