@@ -7,6 +7,7 @@ is: ``etcdutl snapshot status`` reads it in full there, once nothing runs on it.
 
 import dataclasses
 import errno
+import io
 import json
 import os
 import shutil
@@ -112,10 +113,17 @@ def _fetch_files(host: Shell, source: str, target: str, pattern: str, other: str
 
 
 def _unpack(raw: bytes, target: str) -> None:
-    import io
+    """Write the regular files of an archive into ``target``, by their base names: the host chooses no other path.
 
+    tarfile's own filter is missing before Python 3.11.4, and Debian 12 has 3.11.2.
+    """
     with tarfile.open(fileobj=io.BytesIO(raw)) as packed:
-        packed.extractall(target, filter="data")
+        for entry in packed:
+            name = os.path.basename(entry.name)
+            if entry.isreg() and name not in ("", ".", ".."):
+                path = os.path.join(target, name)
+                packed.makefile(entry, path)
+                packed.utime(entry, path)
 
 
 def _db(host: Shell, path: str, here: Path, *, in_full: bool) -> DbEvidence | Unknown:
