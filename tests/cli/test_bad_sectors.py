@@ -256,14 +256,14 @@ def test_a_disk_that_is_gone_is_given_up(tmp_path: Path) -> None:
         assert known.starts == {faults.BLOCK}
     unmapped = os.open("/proc/self/mem", os.O_RDONLY)  # reading where nothing is mapped is an input/output error, too
     try:
-        bad = faults.BadBlocks()
-        assert faults.read_past(unmapped, 8192, 0, bad) == b"\xff" * 8192
-        assert bad.starts == {0, 4096}
+        bad, start = faults.BadBlocks(), 1 << 40  # far above a program that is not relocated, and far below all others
+        assert faults.read_past(unmapped, 8192, start, bad) == b"\xff" * 8192
+        assert bad.starts == {start, start + 4096}
         with pytest.raises(OSError, match="Input/output"):
-            faults.read_past(unmapped, faults.BLOCK * (faults.MOST_BAD_BLOCKS + 1), 0, bad)
+            faults.read_past(unmapped, faults.BLOCK * (faults.MOST_BAD_BLOCKS + 1), start, bad)
         slow = faults.BadBlocks()
         slow.seconds = faults.MOST_BAD_SECONDS + 1
         with pytest.raises(OSError, match="Input/output"):
-            faults.read_past(unmapped, 1, 0, slow)
+            faults.read_past(unmapped, 1, start, slow)
     finally:
         os.close(unmapped)

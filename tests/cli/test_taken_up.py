@@ -56,7 +56,8 @@ def test_nothing_secret_is_kept_here(left: Left, elsewhere: Requorum) -> None:
     packed = elsewhere.state / "evidence.tar.gz"
     elsewhere("evidence", left.run, "--save", packed, code=0)
     with tarfile.open(packed) as evidence:
-        evidence.extractall(elsewhere.state / "evidence", filter="data")
+        evidence.extraction_filter = getattr(tarfile, "data_filter", None)  # Python 3.11.4 and later
+        evidence.extractall(elsewhere.state / "evidence")
     kept = [path for path in elsewhere.state.rglob("*") if path.is_file()]
     assert len(kept) > 8
     for path in kept:

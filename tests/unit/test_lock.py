@@ -208,6 +208,7 @@ def test_who_is_gone(member: PlanMember, other: Callable[..., Other], change: di
             lock.take(HERE, member, "r1", 1)
 
 
+@pytest.mark.root
 def test_who_lives_in_another_pid_namespace(member: PlanMember, tmp_path: Path) -> None:
     """A run in a container of this machine is not seen from here, and keeps its lock."""
     words: list[str | Path] = [

@@ -33,12 +33,14 @@ def refused(path: Path) -> str:
     return err.value.message
 
 
+@pytest.mark.root
 def test_the_operators_own(here: Path) -> None:
     """Root's own, also where root's private group may write."""
     here.chmod(0o664)
     assert open_inventory(None).cluster == "demo"
 
 
+@pytest.mark.root
 def test_of_somebody_else(here: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Another user's; it is the operator's own where they became root by sudo."""
     os.chown(here, SOMEBODY, 0)
@@ -47,6 +49,7 @@ def test_of_somebody_else(here: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     assert open_inventory(None).cluster == "demo"
 
 
+@pytest.mark.root
 @pytest.mark.parametrize(("mode", "group", "why"), [(0o646, 0, "by anybody"), (0o664, SOMEBODY, "by its group")])
 def test_written_by_others(here: Path, mode: int, group: int, why: str) -> None:
     """The file, or the folder in which it could be replaced."""
