@@ -113,3 +113,12 @@ def test_committed_writes_after_the_point_of_a_restore(commit, expected):
 def test_nothing_is_ahead_while_nothing_serves():
     evidence = survey(sound(1), sound(2), sound(3, 300))
     assert ahead.why(evidence, evidence.members[2]) == ""
+
+
+def test_an_estimate_does_not_block_replacing_a_member_that_returned_after_a_rebuild():
+    """The rebuilt cluster has taken writes, so the revision at which it began is underestimated."""
+    wals = {n: replace(log(n, 53, cluster=0xBAD, near=4), restored_at=3) for n in (1, 2)}
+    rebuilt = [member(n, db(53, revision=100), wal, live=alive(n, cluster=0xBAD)) for n, wal in wals.items()]
+    old = member(3, db(90), log(3, 90, commit=90))
+    assert ahead.why(survey(*rebuilt, old), old)
+    assert not ahead.why(survey(*rebuilt, running(old)), running(old))

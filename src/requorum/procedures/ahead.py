@@ -2,9 +2,14 @@
 
 from requorum.survey.evidence import MemberEvidence, Survey
 from requorum.verdict.stopped_disk import ahead_of_live
+from requorum.verdict.witnesses import runs_now
 
 
 def why(survey: Survey, member: MemberEvidence) -> str:
-    """Return why the member's disk must be kept, or an empty string if it is not ahead of the running cluster."""
-    found = ahead_of_live(survey, member)
+    """Return why the member's disk must be kept, or an empty string if it is not ahead of the running cluster.
+
+    A member that was off during a rebuild comes back running, so its records cannot be compared. An estimate alone must not
+    block its replacement, which sets its data aside and deletes nothing.
+    """
+    found = ahead_of_live(survey, member, estimate=not runs_now(member))
     return f"keep {member.name}'s disk: {found.detail}" if found else ""

@@ -59,13 +59,17 @@ class _Running:
         return {peer.id for live in self.answers for peer in live.members}
 
 
-def ahead_of_live(survey: Survey, member: MemberEvidence) -> Ahead | None:
-    """Return how ``member``'s disk is ahead of the members that answer with a leader, or None if nothing suggests that."""
+def ahead_of_live(survey: Survey, member: MemberEvidence, *, estimate: bool = True) -> Ahead | None:
+    """Return how ``member``'s disk is ahead of the members that answer with a leader, or None if nothing suggests that.
+
+    ``estimate``: also count a disk that is past the revision at which the running cluster was restored. That revision is only
+    known as a lower bound, which sinks as the cluster takes writes.
+    """
     led = [(one, one.live) for one in survey.members if isinstance(one.live, LiveEvidence) and one.live.leader]
     if not led or any(one.name == member.name for one, _ in led):
         return None
     running = _Running([one for one, _ in led], [live for _, live in led])
-    diverged = _diverged(survey, member, running)
+    diverged = _diverged(survey, member, running, restored_at(running.members) if estimate else 0)
     if _of_another_cluster(member, running):
         return diverged or _other_cluster_ahead(member, running)
     if diverged and not any(of_one_log(member, other, survey.forks) for other in running.members):
@@ -94,9 +98,9 @@ def _of_another_cluster(member: MemberEvidence, running: _Running) -> bool:
     return bool(named and running.ids) and not named & running.ids
 
 
-def _diverged(survey: Survey, member: MemberEvidence, running: _Running) -> Ahead | None:
+def _diverged(survey: Survey, member: MemberEvidence, running: _Running, began: int) -> Ahead | None:
     """Find writes that the running cluster lost before it continued, so that the disk only seems to lag."""
-    writes, began, db = held_alone(member, survey.untied), restored_at(running.members), member.db
+    writes, db = held_alone(member, survey.untied), member.db
     other = isinstance(member.log, LogEvidence) and _of_another_cluster(member, running)
     if began and other and isinstance(db, DbEvidence) and db.sound and _committed_revision(member, db) > began:
         writes = max(writes, highest_revision(member) - began)
