@@ -11,6 +11,7 @@ from pathlib import Path
 from lab.programs import run
 
 _LIBRARY = re.compile(r"(?:=> )?(/\S+) \(0x")
+_LOADER = Path("/lib64/ld-linux-x86-64.so.2")
 
 
 def write(path: Path, name: str, programs: Mapping[str, Path], command: Sequence[str]) -> None:
@@ -47,4 +48,8 @@ def write(path: Path, name: str, programs: Mapping[str, Path], command: Sequence
 def _libraries(program: Path) -> list[Path]:
     """The shared libraries of a program, its loader among them; none for a static one."""
     done = run(["ldd", program], check=False)
+    if (
+        "statically linked" in done.stdout
+    ):  # position-independent, as conda-forge's Kubernetes: it still needs the loader
+        return [_LOADER]
     return [Path(path) for path in _LIBRARY.findall(done.stdout)] if done.returncode == 0 else []
