@@ -115,7 +115,13 @@ def test_history_fills_the_quota(version: str, requorum: Requorum, made: Make) -
 
 def test_one_member_has_too_little(requorum: Requorum, made: Make) -> None:
     """Every write counts, and one member has a smaller quota than the others: nothing but a larger one helps, for it alone."""
-    full = made(0, QUOTA, 0)
+    full = made(0, 0, 0)
+    # Free pages count toward a quota, and their number depends on timing. So exceed it with live data alone, then set it.
+    for number in range(QUOTA // len(VALUE) + 1):
+        put(full.first, f"/k{number}", VALUE)
+    full.kill()
+    full.replace_in_config(full.members[1], "quota-backend-bytes: 0", f"quota-backend-bytes: {QUOTA}")
+    full.start()
     fill(full, keys=MOST)
     killed(full)
     output = recovered(requorum, full).out
@@ -128,6 +134,7 @@ def test_one_member_has_too_little(requorum: Requorum, made: Make) -> None:
     assert int(raised[0][1]) > QUOTA
 
 
+@pytest.mark.slow
 def test_a_rebuild_brings_the_alarm_back(requorum: Requorum, made: Make) -> None:
     """No log is whole: the alarm comes with the db."""
     full = made(QUOTA, QUOTA, QUOTA)
