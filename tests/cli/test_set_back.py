@@ -146,3 +146,17 @@ def test_one_member_restored_under_the_same_token(requorum: Requorum, three: Clu
     _write(three, 2, "since/", dbfile.read_facts(str(three.saved)).revision + LOST)
     verdict = _verdict(requorum, three)
     assert verdict["rule_code"] == ("disk-ahead-of-live" if others_wiped else "quorum-running"), verdict["summary"]
+
+
+@pytest.mark.parametrize("more", [(), ("--bump-revision=1000000", "--mark-compacted")], ids=["plain", "bumped"])
+def test_an_old_disk_is_not_ahead_of_a_restore_that_has_all_its_writes(requorum, three, more):
+    """Clients' transactions have failed since, so counting WAL entries would put the restore too early."""
+    three.start()
+    restored_at = three.revision()
+    three.save_snapshot()
+    three.kill()
+    _restore_by_hand(three, three.members[:2], *more)
+    _write(three, 2, "since/", 8 * LOST)
+    report = requorum.json("survey", "-i", three.inventory, code=0)
+    assert {member["db"]["restored_revision"] for member in report["survey"]["members"][:2]} == {restored_at}
+    assert report["verdict"]["rule_code"] == "quorum-running", report["verdict"]["summary"]

@@ -99,7 +99,7 @@ def test_a_member_that_the_running_cluster_does_not_know(members, expected):
     assert row(sound(3, 95), *(serving(n, members=members) for n in members)) == expected
 
 
-@pytest.mark.parametrize(("commit", "expected"), [(95, "quorum-running"), (96, "disk-ahead-of-live")])
+@pytest.mark.parametrize(("commit", "expected"), [(95, "quorum-running"), (96, "disk-may-be-ahead-of-live")])
 def test_committed_writes_after_the_point_of_a_restore(commit, expected):
     """The cluster was restored at revision 95 and has gone on. The old disk's db is behind that, but its WAL may not be."""
     began = [replace(log(n, 53, cluster=0xBAD, near=4), restored_at=3) for n in (1, 2)]

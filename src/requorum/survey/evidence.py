@@ -115,6 +115,7 @@ class DbEvidence:
     ``configuration``: the voters and learners of its confState, which a restore leaves stale. ``of_its_log``: every record of
     it is a write of the log beside it, or of another of its history (looked at where members differ, or nothing else speaks for
     it). ``bumped``: by so much a restore raised its revision, as far as that was looked for (:mod:`requorum.survey.since`).
+    ``restored_revision``: a lower bound of the revision that it was restored with, without the bump; 0 if not known.
     """
 
     path: str
@@ -140,6 +141,7 @@ class DbEvidence:
     configuration: tuple[tuple[int, ...], tuple[int, ...]] = ((), ())
     of_its_log: bool = False
     bumped: int = 0
+    restored_revision: int = 0
 
     @property
     def sound(self) -> bool:

@@ -41,7 +41,8 @@ def restored_with(member: MemberEvidence, boot: int = 0) -> int:
         return 0
     first, last = log.restored_at + 1, db.applied_index
     untold = max(min(last, log.classified_above) - first + 1, 0)
-    return max(db.last_revision - db.bumped - untold - count(within(log.possible_writes, first + untold, last)), 0)
+    written = untold + count(within(log.possible_writes, first + untold, last))
+    return max(db.last_revision - db.bumped - written, db.restored_revision)
 
 
 def restored_at(members: Sequence[MemberEvidence]) -> int:

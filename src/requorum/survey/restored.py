@@ -1,8 +1,7 @@
-"""What members have written since they were restored from a snapshot, so that its revision is known: to the write.
+"""Read what restored members have written since the restore, to find the snapshot's revision as exactly as possible.
 
-A log is read near its end only, and everything before counts as a write. That is a bound, and where another cluster's disk is
-held against a restored one it must be a number: one write more or less is a disk to keep, or one to wipe. A revision that was
-raised by the restore (--bump-revision) was never reached by writes.
+A survey normally decodes only the end of a WAL, and counts every earlier entry as a write. That is too coarse when a disk of the
+previous cluster is compared with the restored one: a single write decides whether that disk must be kept.
 """
 
 from __future__ import annotations
@@ -34,14 +33,14 @@ def _told(member: MemberEvidence, connection: Connection) -> MemberEvidence:
     if not db.sound or log.last_index - log.restored_at > MOST_ENTRIES:
         return member
     try:
-        found = connection.call(since.since, log.wal_dir, log.restored_at, db.path)
+        found = connection.call(since.since, log.wal_dir, log.restored_at, db)
     except RequorumError:
         return member
     if found is None:
         return member
     return dataclasses.replace(
         member,
-        db=dataclasses.replace(db, bumped=found.bumped),
+        db=dataclasses.replace(db, bumped=found.bumped, restored_revision=found.restored_revision),
         log=dataclasses.replace(
             log,
             classified_above=min(log.classified_above, log.restored_at),

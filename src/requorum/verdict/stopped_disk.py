@@ -63,15 +63,18 @@ def ahead_of_live(survey: Survey, member: MemberEvidence, *, estimate: bool = Tr
     """Return how ``member``'s disk is ahead of the members that answer with a leader, or None if nothing suggests that.
 
     ``estimate``: also count a disk that is past the revision at which the running cluster was restored. That revision is only
-    known as a lower bound, which sinks as the cluster takes writes.
+    known as a lower bound, which can drop once the cluster compacts its history.
     """
     led = [(one, one.live) for one in survey.members if isinstance(one.live, LiveEvidence) and one.live.leader]
     if not led or any(one.name == member.name for one, _ in led):
         return None
     running = _Running([one for one, _ in led], [live for _, live in led])
-    diverged = _diverged(survey, member, running, restored_at(running.members) if estimate else 0)
+    diverged = _diverged(survey, member, running)
     if _of_another_cluster(member, running):
-        return diverged or _other_cluster_ahead(member, running)
+        past = _past_the_restore(member, running) if estimate else 0
+        if diverged:
+            return _diverged(survey, member, running, past)
+        return _other_cluster_ahead(member, running, past)
     if diverged and not any(of_one_log(member, other, survey.forks) for other in running.members):
         return diverged  # the fork point is in WAL files that were purged
     forks = [index for other in running.members if (index := fork_of(member, other, survey.forks))]
@@ -98,14 +101,12 @@ def _of_another_cluster(member: MemberEvidence, running: _Running) -> bool:
     return bool(named and running.ids) and not named & running.ids
 
 
-def _diverged(survey: Survey, member: MemberEvidence, running: _Running, began: int) -> Ahead | None:
+def _diverged(survey: Survey, member: MemberEvidence, running: _Running, past: int = 0) -> Ahead | None:
     """Find writes that the running cluster lost before it continued, so that the disk only seems to lag."""
-    writes, db = held_alone(member, survey.untied), member.db
-    other = isinstance(member.log, LogEvidence) and _of_another_cluster(member, running)
-    if began and other and isinstance(db, DbEvidence) and db.sound and _committed_revision(member, db) > began:
-        writes = max(writes, highest_revision(member) - began)
+    writes = held_alone(member, survey.untied)
     if not writes:
         return None
+    writes = max(writes, past)
     lack = "serves, lacks" if len(running.members) == 1 else "serve, lack"
     return Ahead(
         code="disk ahead",
@@ -116,6 +117,15 @@ def _diverged(survey: Survey, member: MemberEvidence, running: _Running, began: 
     )
 
 
+def _past_the_restore(member: MemberEvidence, running: _Running) -> int:
+    """Return an upper bound of the disk's writes after the revision at which the running cluster was restored, or 0 if none of
+    them is committed."""
+    began, db = restored_at(running.members), member.db
+    if not (began and isinstance(member.log, LogEvidence) and isinstance(db, DbEvidence) and db.sound):
+        return 0
+    return highest_revision(member) - began if _committed_revision(member, db) > began else 0
+
+
 def _committed_revision(member: MemberEvidence, db: DbEvidence) -> int:
     """Return the db's revision plus the committed writes that it has not applied yet, if their replay is exact."""
     if not isinstance(member.tail, Tail) or member.tail.doubts:
@@ -123,9 +133,16 @@ def _committed_revision(member: MemberEvidence, db: DbEvidence) -> int:
     return db.revision + count(within(member.tail.writes, 0, known_commit(member)))
 
 
-def _other_cluster_ahead(member: MemberEvidence, running: _Running) -> Ahead | None:
+def _other_cluster_ahead(member: MemberEvidence, running: _Running, past: int) -> Ahead | None:
     """Compare by revision, since indexes of two clusters are unrelated. A cluster rebuilt from this disk is not behind it."""
     held = _exact_revision(member)
+    if past:
+        return _suspected(
+            member,
+            "disk may be ahead",
+            f"it may hold up to {past} writes that the running cluster lacks: that cluster was restored at revision "
+            f"{restored_at(running.members)} or later, and the exact revision is unknown",
+        )
     if held <= running.revision:
         return None
     number = f" (id {member.log.cluster_id:x})" if isinstance(member.log, LogEvidence) else ""

@@ -319,16 +319,9 @@ def _branch_may_be(branch: Sequence[requests.Op], write: Write) -> bool:
     sure = {(False, put.key, put.value) for put in puts if not put.ignore_value}
     kept = {put.key for put in puts if put.ignore_value}
     for deleted, key, _value in write - sure:
-        if not (any(_covers(request, key) for request in ranges) if deleted else key in kept):
+        if not (any(request.covers(key) for request in ranges) if deleted else key in kept):
             return False
     return sure <= write and kept <= {key for deleted, key, _ in write if not deleted}
-
-
-def _covers(asked: requests.DeleteRange, key: bytes) -> bool:
-    """Whether a key is in a range; an end of ``\\0`` means "no end", as in etcd's ranges."""
-    if not asked.end:
-        return key == asked.key
-    return asked.key <= key and (asked.end == b"\0" or key < asked.end)
 
 
 def _search(log: _Entries, records: List[_Record]) -> List[int]:

@@ -34,6 +34,12 @@ class DeleteRange:
     key: bytes
     end: bytes
 
+    def covers(self, key: bytes) -> bool:
+        """Return whether ``key`` is in the range. An end of ``\\0`` means "no end"."""
+        if not self.end:
+            return key == self.key
+        return self.key <= key and (self.end == b"\0" or key < self.end)
+
 
 @dataclass(frozen=True)
 class Range:

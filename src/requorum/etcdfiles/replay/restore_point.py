@@ -1,0 +1,66 @@
+"""Find the revision at which a member was restored from a snapshot. No file records it.
+
+Each WAL entry after the restore wrote one revision or none. Counting the entries that could write gives a lower bound, which
+drops by one with every failed transaction. Matching them with the db's records, newest first, skips the entries that wrote
+nothing. A compacted revision matches any entry, so the result is still a lower bound.
+"""
+
+from typing import Iterator, Optional, Sequence, Tuple
+
+from requorum.etcdfiles import messages
+from requorum.etcdfiles.bolt.bbolt import Bolt
+from requorum.etcdfiles.messages import Entry
+from requorum.etcdfiles.mvcc.dbfile import parse_revision
+from requorum.etcdfiles.protowire import WireError
+from requorum.etcdfiles.replay import requests, simulate
+
+Change = Tuple[bytes, Optional[bytes]]
+"""A key and its new value, or None if it was deleted."""
+
+
+def at_least(db: str, revision: int, applied: Sequence[Entry]) -> int:
+    """Return a lower bound of the revision before ``applied``, the entries that took the db to ``revision``.
+
+    The db may have advanced since. Returns 0 if etcd reused its pages during the read.
+    """
+    writes = set(simulate.count_at_most(applied))
+    with Bolt(db) as bolt:
+        records = _records(bolt)
+        found, change = next(records, (0, None))
+        for entry in reversed(applied):
+            while found > revision:
+                newer, (found, change) = found, next(records, (0, None))
+                if found > newer:
+                    return 0
+            if found == revision and change is None:
+                break
+            if entry.index in writes and (found < revision or change is None or _may_have_written(entry, change)):
+                revision -= 1
+    return max(revision, 0)
+
+
+def _records(bolt: Bolt) -> Iterator[Tuple[int, Optional[Change]]]:
+    """Yield each record's revision and change, newest first. The marker left by ``--bump-revision`` has no change."""
+    bucket = bolt.bucket(b"key")
+    for item in bolt.backwards(bucket) if bucket is not None else ():
+        revision, _, deleted = parse_revision(item.key)
+        record = messages.decode_key_value(item.value)
+        yield revision, (record.key, None if deleted else record.value) if item.value else None
+
+
+def _may_have_written(entry: Entry, change: Change) -> bool:
+    try:
+        return _may_make(requests.request_of(entry), change)
+    except WireError:
+        return True
+
+
+def _may_make(request: object, change: Change) -> bool:
+    key, value = change
+    if isinstance(request, requests.Txn):
+        return any(_may_make(operation, change) for operation in (*request.success, *request.failure))
+    if isinstance(request, requests.Put):
+        return request.key == key and value is not None and (request.ignore_value or request.value == value)
+    if isinstance(request, requests.DeleteRange):
+        return value is None and request.covers(key)
+    return value is None and isinstance(request, requests.Revoke)
