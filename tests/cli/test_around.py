@@ -190,6 +190,7 @@ def test_members_on_one_host_are_no_finds(requorum: Requorum, three: Cluster, tm
 
 
 @pytest.mark.etcd
+@pytest.mark.slow
 def test_another_cluster_on_the_same_hosts(requorum: Requorum, one: Cluster, three: Cluster) -> None:
     """As Kubernetes' etcd-events, beside the data dir, and further than it: no danger, and no doubt of a run that goes on once it
     has grown."""

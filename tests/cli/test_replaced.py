@@ -16,6 +16,7 @@ from .wording import lacks
 pytestmark = pytest.mark.etcd
 
 
+@pytest.mark.slow
 def test_members_that_differ(requorum: Requorum, three: Cluster) -> None:
     """A member that ran on holds something else in the end, as etcd 3.5.1 may after a crash: no resume can mend that. The run is
     over all the same, and what it says to do leads to members that agree."""

@@ -126,6 +126,7 @@ def test_the_swallow_trap_in_one_of_three(requorum: Requorum, three: Cluster) ->
     assert f"start {others}, but not {member.name} loss: no write lost" in output
 
 
+@pytest.mark.slow
 def test_the_founder_founds_the_cluster_again(requorum: Requorum, etcd_dir: Path, tmp_path: Path) -> None:
     """As kubeadm configures its first host: with itself alone. Without its log it begins anew under its old ids, and carries
     nothing out that it is asked for; the others start as they are, whatever it has written down since."""
