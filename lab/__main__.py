@@ -57,9 +57,7 @@ def main() -> None:
     "--version",
     "kubernetes_version",
     type=click.Choice(kubernetes.VERSIONS),
-    default=kubernetes.VERSION,
-    show_default=True,
-    help="Of Kubernetes.",
+    help=f"Of Kubernetes. Default: {kubernetes.VERSION}, or {kubernetes.RECENT} with Kubespray or etcd 3.6 and later.",
 )
 @click.option(
     "--kubespray",
@@ -76,13 +74,13 @@ def main() -> None:
 @click.option("--quota", type=int, default=2_147_483_648, show_default=True, help="Of the database, in bytes.")
 @click.option("--etcd-dir", default="", metavar="DIR", help="Where etcd, etcdctl and etcdutl are.")
 def up(
-    name: str, hosts: str, kubernetes_version: str, engine: str | None, kubespray: str | None, **options: Any
+    name: str, hosts: str, kubernetes_version: str | None, engine: str | None, kubespray: str | None, **options: Any
 ) -> None:
     """Make the hosts and start etcd on them."""
     began = time.monotonic()
     if kubespray in roles.TAGS and not options["etcd_dir"]:
         options["etcd_dir"] = str(etcds.folder_of(roles.TAGS[kubespray]))
-    options |= {"kubernetes": kubernetes_version, "engine": engine or "", "kubespray": kubespray or ""}
+    options |= {"kubernetes": kubernetes_version or "", "engine": engine or "", "kubespray": kubespray or ""}
     lab = Lab.up(name, hosts=int(hosts), **options)
     click.echo(f"up in {time.monotonic() - began:.1f} s; every member is healthy", err=True)
     _tell(lab)

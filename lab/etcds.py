@@ -64,7 +64,7 @@ def _make(version: str, folder: Path) -> None:
             source = folder_of(RESTORES_FOR[version]) if name == "etcdutl" and version in RESTORES_FOR else path
             shutil.copy(source / name, made / name)
             (made / name).chmod(0o755)
-        if (found := _version_in(made)) != version:
+        if (found := version_in(made)) != version:
             raise LabError(f"wanted etcd {version}, but got {found}", "correct its source in lab/etcds.py")
         made.rename(folder)
 
@@ -77,14 +77,15 @@ def _downloaded(version: str, work: Path) -> Path | None:
         return None
     try:
         path = local_etcd.from_debian(work, DEBIAN[version])
-        found = _version_in(path)
+        found = version_in(path)
     except (RequorumError, LabError) as err:
         print(err, file=sys.stderr)
         return None
     return path if found == version else None
 
 
-def _version_in(folder: Path) -> str:
+def version_in(folder: Path) -> str:
+    """Return the version of the etcd in a directory."""
     return run([folder / "etcd", "--version"]).stdout.splitlines()[0].rpartition(" ")[2]
 
 

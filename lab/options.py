@@ -41,7 +41,7 @@ class Options:
     no_python: tuple[str, ...] = ()
     events: bool = False
     kubeadm: bool = False
-    kubernetes: str = kubernetes.VERSION
+    kubernetes: str = ""
     kubespray: str = ""
     control_host: bool = False
     crictl: bool = False
@@ -54,7 +54,7 @@ class Options:
     etcd_dir: str = ""
 
     def checked(self) -> "Options":
-        """The same, with ``etcd_dir`` filled in; raises LabError for what cannot be built."""
+        """The same, with ``etcd_dir`` and ``kubernetes`` filled in; raises LabError for what cannot be built."""
         names = [f"node{n + 1}" for n in range(self.hosts)]
         if self.hosts not in (1, 3, 5):
             raise LabError(f"a lab has 1, 3 or 5 hosts, not {self.hosts}")
@@ -76,21 +76,32 @@ class Options:
                 f"no etcd runs in a container of {self.engine} on such hosts",
                 f"{' or '.join(ENGINES)}, without --kubeadm, --user and --events",
             )
-        if self.kubernetes not in kubernetes.VERSIONS:
+        if self.kubernetes and self.kubernetes not in kubernetes.VERSIONS:
             raise LabError(f"Kubernetes {self.kubernetes} was never tried", " or ".join(kubernetes.VERSIONS))
         if self.wal_dir and not self.wal_dir.startswith("/"):
             raise LabError(f"--wal-dir must be absolute, not {self.wal_dir}")
         named = self.etcd_dir
         if not named and self.kubernetes != kubernetes.NEWEST:  # etcd 3.5 does not start under the newest
             named = os.environ.get("REQUORUM_TEST_ETCD_DIR", "")
-        folder = Path(named or etcds.folder_of(kubernetes.ETCD[self.kubernetes] if self.has_kubelet else etcds.NEWEST))
+        paired = kubernetes.ETCD[self.kubernetes or kubernetes.VERSION]
+        folder = Path(named or etcds.folder_of(paired if self.has_kubelet else etcds.NEWEST))
         for program in ("etcd", "etcdctl", "etcdutl"):
             if not os.access(folder / program, os.X_OK):
                 raise LabError(
                     f"{folder} has no {program} to run",
                     "./dev etcd fetches one; --etcd-dir or REQUORUM_TEST_ETCD_DIR names another folder",
                 )
-        return dataclasses.replace(self, etcd_dir=str(folder.resolve()), events=self.events or bool(self.kubespray))
+        return dataclasses.replace(
+            self,
+            etcd_dir=str(folder.resolve()),
+            events=self.events or bool(self.kubespray),
+            kubernetes=self.kubernetes or self._default_kubernetes(folder),
+        )
+
+    def _default_kubernetes(self, etcd_dir: Path) -> str:
+        """Return a version that fits. kubeadm 1.31 passes flags that etcd deprecated in 3.6, and Kubespray has dropped 1.31."""
+        newer_etcd = self.kubeadm and not etcds.version_in(etcd_dir).startswith(("3.4.", "3.5."))
+        return kubernetes.RECENT if newer_etcd or self.kubespray else kubernetes.VERSION
 
     @property
     def has_kubelet(self) -> bool:

@@ -4,7 +4,7 @@ import os
 import sys
 from pathlib import Path
 
-from lab import images, kubeadm, kubernetes, rootfs
+from lab import etcds, images, kubeadm, kubernetes, rootfs
 from lab.options import Options
 from lab.programs import run
 
@@ -21,8 +21,7 @@ kill $it; wait $it; true
 
 def etcd_version(options: Options) -> str:
     """The version of the lab's etcd."""
-    output = run([Path(options.etcd_dir) / "etcd", "--version"]).stdout
-    return output.splitlines()[0].rpartition(" ")[2]
+    return etcds.version_in(Path(options.etcd_dir))
 
 
 def names(options: Options) -> dict[str, str]:
