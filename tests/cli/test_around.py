@@ -330,6 +330,9 @@ def _flags(cluster: Cluster) -> list[str]:
 def test_files_that_went_while_etcd_runs(requorum: Requorum, one: Cluster, how: str, lost: str) -> None:
     """However it was started: it is seen to run on that data dir, and what it holds is a danger with the way out."""
     words, more, folder = STARTED[how](one)
+    # etcd purges old files every 30 seconds, and exits if their directory is gone. A config file overrides the flags.
+    one.set(one.first, max_snapshots="0", max_wals="0")
+    words += ["--max-snapshots=0", "--max-wals=0"]
     with (one.first.folder / "etcd.log").open("ab") as log:
         child = subprocess.Popen(
             [one.etcd_dir / "etcd", *words],
