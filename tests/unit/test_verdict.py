@@ -1350,7 +1350,7 @@ def test_a_disk_of_the_cluster_before_a_restore() -> None:
     assert decide(survey(*serving, older)).rule == "E"
     verdict = decide(survey(*serving, newer))
     assert verdict.rule == "B", verdict.summary
-    assert verdict.rule_code == "disk-ahead-of-live"
+    assert verdict.rule_code == "disk-may-be-ahead-of-live"
 
 
 def test_members_of_which_some_keep_no_configuration() -> None:
