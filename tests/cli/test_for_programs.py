@@ -88,3 +88,9 @@ def test_completion(requorum: Requorum, one: Cluster, shell: str) -> None:
         env = requorum.env | {"LINE": f"requorum {line}"}
         done = subprocess.run([shell, "-c", ASK[shell]], env=env, capture_output=True, text=True, check=False)
         assert done.stdout.splitlines() == offered, done.stderr
+
+
+@pytest.mark.parametrize("words", [("--log-json", "--nope"), ("runs", "--nope", "--log-json"), ("--log-json", "nope")])
+def test_a_mistyped_command_line_is_a_json_event_too(requorum, words):
+    event = json.loads(requorum(*words, code=2, answers=True).err)
+    assert (event["event"], event["code"]) == ("error", "usage")

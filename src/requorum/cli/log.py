@@ -30,6 +30,11 @@ def _turn_on(_: click.Context, flag: click.Parameter, given: bool) -> None:
             logging.getLogger("requorum.calls").setLevel(logging.DEBUG)
 
 
+def use_json() -> None:
+    """Turn ``--log-json`` on."""
+    _WANTED.add("log_json")
+
+
 def is_json() -> bool:
     """Whether ``--log-json`` was given."""
     return "log_json" in _WANTED

@@ -53,6 +53,8 @@ def main() -> None:
 
         shown = io.StringIO()
         err.show(shown)
+        if "--log-json" in sys.argv:  # click gives up before any option is applied
+            log.use_json()
         if log.is_json():
             _say("usage" if isinstance(err, click.UsageError) else "failed", err.format_message(), "", "")
         else:
