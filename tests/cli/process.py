@@ -60,11 +60,7 @@ class Requorum:
 
     def fails(self, error: str, *words: object, code: int = 4) -> Ended:
         """Run a command that must end with the error code ``error``. The result's ``err`` holds the error as it is printed."""
-        ended = self("--log-json", *words, code=code, answers=True)
-        (event,) = [event for event in map(json.loads, ended.err.splitlines()) if event["event"] == "error"]
-        assert event["code"] == error, event
-        lines = (("error", event["message"]), ("changed", event["changed"]), ("hint", event["hint"]))
-        return Ended(ended.code, ended.out, "".join(f"{name}: {text}\n" for name, text in lines if text))
+        return logged_error(self("--log-json", *words, code=code, answers=True), error)
 
     def start(self, *words: object) -> "subprocess.Popen[str]":
         """Start a command; nobody can be asked."""
@@ -130,6 +126,14 @@ class Requorum:
             if child.poll() is None:
                 child.kill()
             child.communicate(timeout=10)
+
+
+def logged_error(ended, error):
+    """Check the code of the one error in ``--log-json`` output, and return the result with the error as it is printed."""
+    (event,) = [event for event in map(json.loads, ended.err.splitlines()) if event["event"] == "error"]
+    assert event["code"] == error, event
+    lines = (("error", event["message"]), ("changed", event["changed"]), ("hint", event["hint"]))
+    return Ended(ended.code, ended.out, "".join(f"{name}: {text}\n" for name, text in lines if text))
 
 
 def finding_codes(report: dict, level: str = "", subject: str = "") -> list[str]:

@@ -11,7 +11,7 @@ from requorum.rehearsal import wreck
 
 from . import clusters
 from .clusters import Cluster
-from .process import Requorum, wait_until
+from .process import Requorum, wait_until, warning_codes
 from .wording import lacks
 
 
@@ -67,8 +67,8 @@ def test_done_with_warnings_is_3(requorum: Requorum, one: Cluster, old_etcd_dir:
     wreck.lose_disk(one.first)
     old = ("-i", one.inventory, "--snapshot", one.saved, "--etcd-dir", old_etcd_dir)
     assert "for solo-00000000" in requorum("plan", *old, code=0).out
-    done = requorum("recover", *old, "--yes", "--confirm", "solo-00000000", code=3)
-    assert "restart every Kubernetes component" in " ".join(done.out.split())
+    report = requorum.json("recover", *old, "--yes", "--confirm", "solo-00000000", code=3)
+    assert "revision-not-bumped" in warning_codes(report)
     assert one.revision() > 100
 
 

@@ -100,7 +100,7 @@ def test_live_data_fills_the_quota(requorum: Requorum, made: Make) -> None:
     fill(full, keys=1)
     report = do(requorum, full, "maintain", code=3)
     assert report["alarms_left"] == ["NOSPACE"]
-    assert "set quota-backend-bytes to" in report["warnings"][0]
+    assert "quota-nearly-full" in warning_codes(report)
 
 
 @pytest.mark.slow

@@ -348,7 +348,7 @@ def test_nobody_typed_startup(requorum: Requorum, live: Cluster) -> None:
     live.start()
     replace_by_hand(live, live.members[2])
     do(requorum, live, "shutdown", "--hold")
-    assert "has shut the cluster down since" in do(requorum, live, "rollback", old, code=4)
+    requorum.fails("shut-down-since", "rollback", old, "-i", live.inventory, *live.yes)
     assert do(requorum, live, "startup")["as_certified"]
 
 
@@ -455,7 +455,7 @@ def test_bad_words_and_a_second_shutdown(requorum: Requorum, made: Make, on_term
     assert on_terminal(b"\n", "shutdown", "-i", live.inventory)[0] == 4
     first = requorum.stopped_at("begin", "settle", 1, "shutdown", "-i", live.inventory, *live.yes, "--suspend")
     for command in ("shutdown", "startup", "maintain"):
-        assert "is locked by run" in do(requorum, live, command, code=8)
+        requorum.fails("shutdown-in-progress", command, "-i", live.inventory, *live.yes, code=8)
     assert running(live) == ["m1"]
     work = certificate_of(live.first).parent
     for day in "123":

@@ -288,8 +288,7 @@ def test_a_member_that_begins_empty(requorum: Requorum, three: Cluster) -> None:
     three.running += cluster.start(three.members[:2], three.etcd_dir)
     three.call("/v3/kv/put", key=b64("/late"), value=b64("x"))
     words = ("member", "replace", member.name, "-i", three.inventory, *three.yes)
-    refused = requorum(*words, code=4)
-    assert "is a link or a mount" in refused.err
+    requorum.fails("layout-obstacle", *words)
     assert not list(three.root.glob("**/*.requorum*"))
     wal_dir.unlink()
     shutil.move(real, wal_dir)
@@ -349,6 +348,7 @@ def test_a_member_that_moved_and_must_be_sent_a_snapshot(requorum: Requorum, thr
     assert before == three.members[2].peer_url
     told = json.loads(requorum("recover", "-i", three.inventory, *three.yes, "-o", "json", code=3).out)
     assert told["verdict"] == "start as is"
-    assert any("m3 did not join" in warning and here in warning for warning in told["proof"]["warnings"])
+    (updated,) = [reason for reason in told["proof"]["warning_reasons"] if reason["code"] == "peer-url-updated"]
+    assert here in updated["text"]
     assert here in _listed(three)
     assert before not in _listed(three)

@@ -71,7 +71,7 @@ def test_too_few_are_left(requorum: Requorum, three: Cluster) -> None:
     clusters.spoil_log(three.first)
     out = [word for member in three.members[1:] for word in ("--without", member.name)]
     requorum.fails("too-few-members", "plan", "-i", three.inventory, *out)
-    assert "no surveyed member" in requorum("plan", "-i", three.inventory, "--without", "m9", code=2).err
+    requorum.fails("not-a-member", "plan", "-i", three.inventory, "--without", "m9", code=2)
 
 
 def test_it_is_replaced(requorum: Requorum, three: Cluster) -> None:

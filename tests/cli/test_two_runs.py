@@ -25,7 +25,6 @@ def test_two_runs_at_once(requorum: Requorum, members: str, request: pytest.Fixt
     ended = [requorum.end(child, code=code) for child, code in zip(children, codes, strict=True)]
     assert sorted(codes) == [0, 8], "\n".join(one.err for one in ended)
     refused = ended[codes.index(8)]
-    assert "is locked by run" in refused.err
     assert "requorum resume" in refused.hint
     assert made.revision() > 100
     assert not list(made.root.glob("m*/data.requorum/lock.json"))

@@ -51,10 +51,8 @@ def test_a_cluster_that_lives_is_checked_and_written_down(world: World) -> None:
     ]
     assert [host["roles"] for host in again["hosts"]] == [host["roles"] for host in before["hosts"]]
 
-    refused = world.requorum("member", "replace", "etcd3", "--dry-run", codes=(REFUSED,))
-    assert "there is nothing to replace" in refused.err
-    refused = world.requorum("fence", codes=(REFUSED,))
-    assert "this cluster is alive: all 3 members serve and have a leader; fencing it would take it down" in refused.err
+    world.fails("member-healthy", "member", "replace", "etcd3", "--dry-run")
+    world.fails("cluster-live", "fence")
     world.lab.ssh("node3", "systemctl stop etcd")
     ill = world.end(world.start("check", "-o", "json"), codes=(1,), judged=True).answer
     assert ill["state"] == "critical"

@@ -148,8 +148,7 @@ def test_a_second_operator_is_kept_out(world: World) -> None:
     frozen(child)
     world.another_machine()
     try:
-        ended = world.requorum("recover", *yes, codes=(8,))
-        assert "locked by run" in ended.err
+        assert world.run_name() in world.fails("locked", "recover", *yes, code=8).err
     finally:
         thawed(child)
     world.whole(world.end(child).answer)

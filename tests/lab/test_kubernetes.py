@@ -239,8 +239,7 @@ def test_a_lost_host_joins_again(up: Callable[..., World], version: str) -> None
     fails_to_start(world)
     world.whole(world.recover())
     members_agree(world)
-    mistaken = world.requorum("member", "replace", "node2", "--powered-off", "node2", *world.yes, codes=(REFUSED,))
-    assert "node2 is not lost" in mistaken.err
+    world.fails("member-running", "member", "replace", "node2", "--powered-off", "node2", *world.yes)
     world.lab.ssh("node3", "kubeadm reset --force --skip-phases=remove-etcd-member; rm -r /var/lib/etcd*", timeout=180)
     ended = world.requorum("member", "replace", "node3", *world.yes, codes=(WITH_WARNINGS,))
     assert "kubeadm join" in ended.out + ended.err

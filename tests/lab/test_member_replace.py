@@ -68,8 +68,7 @@ def test_a_replacement_that_is_killed_is_finished_elsewhere(world: World) -> Non
             run = run or world.run_name()
             if (phase, event) == ("promote", "done"):
                 forget_that_it_was_promoted(world, run)
-                refused = world.requorum("rollback", run, *yes, "--take-over", codes=(REFUSED,))
-                assert "etcd3 was replaced and votes" in refused.err
+                world.fails("irreversible", "rollback", run, *yes, "--take-over")
             child = world.resume_elsewhere(run, yes)
         report = world.end(child).answer
     world.whole(report)

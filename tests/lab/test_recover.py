@@ -15,8 +15,7 @@ def test_a_cluster_that_came_back_by_itself_is_left_alone(world: World) -> None:
     world.write_until_cut()
     world.lab.boot()
     world.lab.wait_healthy()
-    ended = world.requorum("recover", *world.yes, codes=(REFUSED,))
-    assert "nothing to recover" in ended.err
+    world.fails("nothing-to-recover", "recover", *world.yes)
     assert world.left_over() == []
     world.audited()
 

@@ -84,5 +84,4 @@ def test_both_in_one_go(up: Callable[..., World]) -> None:
     assert {name: int(world.lab.ssh(name, began)) - before[name] for name in names} == dict.fromkeys(names, 1)
     assert world.left_over() == []
     world.audited()
-    refused = world.requorum("recover", "--cluster", "all", "--yes", "--confirm", ",".join(clusters), codes=(4,))
-    assert "every cluster serves" in refused.err
+    world.fails("nothing-to-recover", "recover", "--cluster", "all", "--yes", "--confirm", ",".join(clusters))

@@ -23,6 +23,7 @@ from lab.lab import Lab
 from lab.programs import LabError, path_of_operator
 from requorum.etcdfiles.mvcc import verify
 from requorum.rehearsal.wreck import Fingerprint, fingerprint
+from tests.cli.process import logged_error
 from tests.cli.terminal import answered_in_turn
 from tests.limits import patient
 
@@ -347,6 +348,10 @@ class World:
     def requorum(self, *words: object, codes: Sequence[int] = (0,), seconds: float = SECONDS) -> Ended:
         """Run requorum to its end."""
         return self.end(self.start(*words), codes=codes, seconds=seconds)
+
+    def fails(self, error, *words, code=4):
+        """Run a command that must end with the error code ``error``."""
+        return logged_error(self.end(self.start("--log-json", *words), codes=(code,), judged=True), error)
 
     def survey(self, *words: object) -> dict[str, Any]:
         """What a survey says."""

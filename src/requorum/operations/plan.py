@@ -90,7 +90,9 @@ def _members_named(survey: Survey, names: Sequence[str]) -> tuple[str, ...]:
     for name in names:
         if name not in known:
             raise UsageError(
-                f"--without {name}: no surveyed member is called that", hint=f"known: {', '.join(sorted(known))}"
+                f"--without {name}: no surveyed member is called that",
+                code="not-a-member",
+                hint=f"known: {', '.join(sorted(known))}",
             )
     return tuple(dict.fromkeys(known[name] for name in names))
 
