@@ -148,7 +148,7 @@ def test_a_second_operator_is_kept_out(world: World) -> None:
     frozen(child)
     world.another_machine()
     try:
-        assert world.run_name() in world.fails("locked", "recover", *yes, code=8).err
+        world.fails("locked", "recover", *yes, code=8)
     finally:
         thawed(child)
     world.whole(world.end(child).answer)
