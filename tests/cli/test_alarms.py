@@ -159,6 +159,7 @@ def type_what_it_says(full: Cluster, said: str) -> None:
         )
 
 
+@pytest.mark.slow
 def test_a_cluster_that_lives_and_refuses_writes(requorum: Requorum, made: Make) -> None:
     """It is no healthy one: ``check`` says why, and what to type; a recovery is not what helps."""
     full = made(QUOTA)

@@ -155,6 +155,7 @@ def _supervised(one: Cluster) -> Iterator[None]:
         cluster.end_all_below(one.root)
 
 
+@pytest.mark.slow
 def test_a_supervisor_that_restarts_a_broken_member(requorum: Requorum, one: Cluster) -> None:
     """Crash-looping etcd is fenced for good; the recovery works, and a rollback brings back the disk as the fence met it.
 

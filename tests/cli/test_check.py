@@ -17,6 +17,7 @@ CONTRIB = Path(__file__).parents[2] / "contrib/prometheus"
 
 
 @pytest.mark.etcd
+@pytest.mark.slow
 def test_no_warning_stands_forever(requorum: Requorum, three: Cluster) -> None:
     """It is said once; it is accepted with a date and a reason, or mended with no restart, and only while all serve."""
     where, configs = ("-i", three.inventory), three.configs()

@@ -69,6 +69,7 @@ def test_one_ctrl_c_ends_a_rollback(requorum: Requorum, one: Cluster) -> None:
     assert one.disks() == before
 
 
+@pytest.mark.slow
 def test_an_etcd_that_was_stopped(requorum: Requorum, one: Cluster) -> None:
     """It is not taken for one that runs: ``resume`` says what lets it go on, and that is so."""
     requorum.killed_at("done", "start", 1, "recover", "-i", one.inventory, *one.yes)

@@ -101,6 +101,7 @@ def test_a_wal_dir_of_its_own(requorum: Requorum, one: Cluster) -> None:
 
 
 @pytest.mark.root
+@pytest.mark.slow
 def test_a_wal_dir_that_is_a_mount_root(requorum: Requorum, one: Cluster) -> None:
     """The log stays on its own disk."""
     clusters.spoil_log(one.first)
@@ -323,6 +324,7 @@ def _listed(three: Cluster) -> str:
     return subprocess.run(argv, capture_output=True, text=True, timeout=20, check=True, env=env).stdout
 
 
+@pytest.mark.slow
 def test_a_member_that_moved_joins_by_itself(requorum: Requorum, three: Cluster) -> None:
     """Its host has another address since the outage: it calls the others. What they know of it is left to the operator, who is
     told what to type."""

@@ -184,6 +184,7 @@ def test_what_was_there_before_a_restore_is_found(alone: Callable[[Life], Member
     assert folder.member_id not in (0, own.member_id)
 
 
+@pytest.mark.slow
 def test_a_log_that_was_begun_anew_beside_an_old_db(alone: Callable[[Life], Member]) -> None:
     """etcd passes over its entries up to the old db's index: they made nothing of it, and do not speak against it."""
     member = alone(lambda gateway: write(gateway, *(f"a/{number}" for number in range(80))))

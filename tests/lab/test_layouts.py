@@ -14,8 +14,8 @@ MIDWAY = 7
 LEFT_BYTES = 90 << 20
 
 
-def there_and_back(world: World) -> None:
-    """Rebuild, look at everything, take it back, look at everything, rebuild again and clean up."""
+def recover_and_roll_back(world):
+    """Cut the power, rebuild, and roll back, checking the hosts after each. Return the words that confirm a command."""
     fails_to_start(world, autostart=False)
     before, data = world.picture(), world.fingerprints()
     yes = world.yes
@@ -33,6 +33,12 @@ def there_and_back(world: World) -> None:
     world.requorum("rollback", report["run"], *yes)
     assert world.picture() == before
     assert world.left_over() == []
+    return yes
+
+
+def there_and_back(world: World) -> None:
+    """Rebuild, roll back, rebuild again and clean up."""
+    yes = recover_and_roll_back(world)
     report = world.requorum("recover", *yes, "-o", "json").answer
     world.whole(report)
     world.requorum("cleanup", report["run"], *yes)

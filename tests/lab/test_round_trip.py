@@ -1,11 +1,11 @@
-"""One full round trip on each kind of host: power cut, recover, roll back, recover, shut down, start."""
+"""One full round trip on each kind of host: power cut, recover, roll back, shut down, start."""
 
 import pytest
 
 from lab import kubernetes
 
 from .test_kubernetes import deploy, listed, made_by, works, written
-from .test_layouts import there_and_back
+from .test_layouts import recover_and_roll_back, there_and_back
 from .test_off_switch import do, reboot, shut_down, whole
 from .world import fails_to_start
 
@@ -22,15 +22,17 @@ def off_and_on(world):
     whole(world)
 
 
-@pytest.mark.parametrize(
-    "options",
-    [{}, {"engine": "podman"}, {"no_python": ("node2",)}],
-    ids=["systemd", "container", "no python"],
-)
-def test_hosts(up, options):
-    world = up(**options)
+def test_systemd(world):
     there_and_back(world)
     off_and_on(world)
+
+
+@pytest.mark.parametrize("options", [{"engine": "podman"}, {"no_python": ("node2",)}], ids=["container", "no python"])
+def test_other_hosts(up, options):
+    """The shutdown comes first, which saves a second recovery."""
+    world = up(**options)
+    off_and_on(world)
+    recover_and_roll_back(world)
 
 
 @pytest.mark.kubeadm
