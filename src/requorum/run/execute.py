@@ -166,7 +166,7 @@ def _keep_stopped(context: Context, phase: Phase) -> list[tuple[Step, Exception]
             return err
         return None
 
-    stopped = [step for step in begun if step.kind == "stop services"]
+    stopped = [step for step in begun if step.kind == "stop services" and step.host not in context.journal.left_out]
     return [(step, err) for step, err in zip(stopped, at_once(fault, stopped), strict=True) if err]
 
 
