@@ -4,6 +4,7 @@ import dataclasses
 import datetime
 import os
 import secrets
+import shlex
 import time
 from collections.abc import Callable, Sequence
 from functools import partial
@@ -112,6 +113,11 @@ def _has_api_server(host: HostEvidence) -> bool:
     )
 
 
+def _looks_like_an_inventory(path: Path) -> bool:
+    """Judge by name only: a snapshot whose content is damaged must still be surveyed."""
+    return path.is_file() and (path.suffix in (".yaml", ".yml", ".ini", ".json") or path.name in ("hosts", "inventory"))
+
+
 async def survey_dirs(
     dirs: Sequence[Path],
     *,
@@ -124,6 +130,9 @@ async def survey_dirs(
     data_dirs, saved = [], [path.absolute() for path in snapshots]
     inner: dict[Path, str] = {}
     for path in (path.absolute() for path in dirs):
+        if _looks_like_an_inventory(path):
+            hint = f"requorum survey -i {shlex.quote(str(path))}"
+            raise UsageError(f"{path} looks like an inventory, not a data dir or a snapshot", hint=hint)
         try:
             kind = datadir.kind_of(str(path))
         except EtcdFileError as err:

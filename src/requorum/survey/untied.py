@@ -43,7 +43,7 @@ def with_served(
     ]
     if not serving:
         return ()
-    asked, out = max(serving)[2], []
+    asked, out = max(serving, key=lambda one: one[:2])[2], []
     for member, db in _untied(members, asked, forks, or_restored=True):
         if isinstance(member.process, Unknown) or not member.process.running:
             out += _held_against(
@@ -63,7 +63,7 @@ def with_furthest(
     ]
     if len(dbs) < 2:
         return ()
-    _, _, furthest, saved = max(dbs)
+    _, _, furthest, saved = max(dbs, key=lambda one: one[:2])
     began = isinstance(furthest.log, LogEvidence) and furthest.log.restored_at is not None
 
     def remnants_of(revision: int, key: str) -> tuple[bytes, bool]:

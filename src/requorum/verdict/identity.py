@@ -81,16 +81,18 @@ def _plain(peer: Peer) -> Peer:
 def _twice(members: Sequence[MemberEvidence], findings: list[Finding]) -> dict[str, str]:
     """Members whose files are another's: of those that share a disk it is the one's that its id is of; by name, that one's."""
     out: dict[str, str] = {}
-    seen: dict[str, str] = {}
+    seen: dict[str, MemberEvidence] = {}
     known = recorded(members)
     for member in sorted(members, key=lambda member: not _at_home(member, known)):
-        other = next((seen[file] for file in member.disk if file in seen), "")
+        other = next((seen[file] for file in member.disk if file in seen), None)
         if other:
-            out[member.name] = other
-            text = f"the same files as {other}'s: one disk, which counts once"
+            out[member.name] = other.name
+            text = f"the same files as {other.name}'s: one disk, which counts once"
+            if other.name == member.name:
+                text = f"the hosts {other.host} and {member.host} are the same member: correct one of them in the inventory"
             findings.append(Finding(code="same-disk", level="danger", subject=member.name, text=text))
         for file in member.disk:
-            seen.setdefault(file, member.name)
+            seen.setdefault(file, member)
     return out
 
 

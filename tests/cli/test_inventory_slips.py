@@ -1,0 +1,18 @@
+"""Ordinary mistakes with an inventory get a clear answer."""
+
+import pytest
+
+
+def test_an_inventory_given_as_a_data_dir(requorum, one):
+    assert f"requorum survey -i {one.inventory}" in requorum.fails("usage", "survey", one.inventory, code=2).hint
+
+
+@pytest.mark.etcd
+def test_two_hosts_name_the_same_member(requorum, three):
+    three.start()
+    second, third = three.members[1:]
+    three.inventory.write_text(three.inventory.read_text().replace(str(third.config), str(second.config)))
+    verdict = requorum.json("survey", "-i", three.inventory)["verdict"]
+    assert verdict["kind"] == "undecided"
+    (text,) = [finding["text"] for finding in verdict["findings"] if finding["code"] == "same-disk"]
+    assert {"m2", "m3"} <= set(text.split())
