@@ -16,7 +16,7 @@ if TYPE_CHECKING:
 
 @click.command()
 @options.where
-@click.option("--lift", is_flag=True, help="Remove the fences of an earlier `requorum fence`.")
+@click.option("--lift", is_flag=True, help="Remove the fences of `requorum fence`, and of finished runs.")
 @options.powered_off
 @consent.options
 @options.output()

@@ -3,6 +3,7 @@
 import contextlib
 import itertools
 import re
+import shlex
 import time
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, replace
@@ -23,7 +24,7 @@ from requorum.proof import trends
 from requorum.proof.check import Check
 from requorum.proof.prove import Asked, Different, Proof, WantsUser, compare
 from requorum.reports.survey import SurveyAndVerdict
-from requorum.run import lock
+from requorum.run import leftovers, lock
 from requorum.survey import history
 from requorum.survey.evidence import (
     Binaries,
@@ -59,7 +60,12 @@ def check(world: World, *, powered_off: Sequence[str] = (), seen_revision: int =
         fault,
         level,
         world.inventory.accepted,
-        [*_unfinished(world, judged.survey), *_ups(world, judged), *_over_time(world, judged.survey, proof)],
+        [
+            *_left_fenced(world, judged.survey),
+            *_unfinished(world, judged.survey),
+            *_ups(world, judged),
+            *_over_time(world, judged.survey, proof),
+        ],
         differ,
     )
     if last := ready.last(world.inventory):
@@ -104,6 +110,17 @@ def certificates_of(world: World, survey: Survey, *, etcd: bool = True) -> dict[
         for name, own in zip(names, at_once(lambda name: of_kubernetes(world.connections[name]), names), strict=True):
             found.setdefault(name, []).extend(own)
     return found
+
+
+def _left_fenced(world: World, survey: Survey) -> Iterator[Finding]:
+    """Report the hosts that missed the end of a run: etcd can be healthy while kubelet stays fenced there."""
+    is_finished = leftovers.finished_in(survey, world.connections)
+    down = {member.host: member.name for member in survey.members if member.reachable and not serves(member)}
+    for host in survey.hosts:
+        if runs := leftovers.runs_fencing([*host.services, *host.pods], is_finished):
+            command = f"member replace {shlex.quote(down[host.name])}" if host.name in down else "fence --lift"
+            text = f"kubelet or the control plane is still fenced by the finished run {runs[0]}: requorum {command}"
+            yield Finding(code="fence-left", level="danger", subject=host.name, text=text)
 
 
 def _unfinished(world: World, survey: Survey) -> Iterator[Finding]:

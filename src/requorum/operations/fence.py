@@ -7,7 +7,7 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from pathlib import Path
 
-from requorum.deployments import controlplane, kinds
+from requorum.deployments import controlplane, kinds, kubelet
 from requorum.deployments.runnames import is_power_run
 from requorum.deployments.values import BY_HAND
 from requorum.errors import Locked, Refused, RequorumError, Unreachable
@@ -20,8 +20,8 @@ from requorum.operations.hosts import World
 from requorum.operations.operator import Operator
 from requorum.procedures import gates
 from requorum.reports.runs import FenceRow, Fences
-from requorum.run import lock
-from requorum.run.steps import start
+from requorum.run import leftovers, lock
+from requorum.run.steps import pin_images, start
 from requorum.survey import gather
 from requorum.survey.evidence import Binaries, HostEvidence, MemberEvidence, Place, Survey, Unknown
 from requorum.verdict import values
@@ -45,9 +45,10 @@ def fence(world: World, operator: Operator, *, powered_off: Sequence[str] = ()) 
 
 def lift(world: World, *, powered_off: Sequence[str] = ()) -> Fences:
     """Take the fences of an earlier :func:`fence` away again, and start what ran before; one host after another, so that
-    members that check each other as they start do not wait for each other."""
+    members that check each other as they start do not wait for each other. Also release a host that missed the end of a run."""
     survey = surveys.survey_hosts(world, (), powered_off, in_full=False)
-    rows = _everywhere(world, _targets(survey), partial(_lift, _own(survey)), start.APART)
+    is_finished = leftovers.finished_in(survey, world.connections)
+    rows = _everywhere(world, _targets(survey), partial(_lift, _own(survey), is_finished), start.APART)
     return Fences(lifted=True, hosts=tuple(rows))
 
 
@@ -124,9 +125,29 @@ def _fence(run: str, connection: Connection, target: Target) -> str:
     return f"fenced {', '.join(['etcd', *notes])}" if not by else f"fenced already by {by}"
 
 
-def _lift(names: Sequence[str], connection: Connection, target: Target) -> str:
+def _release_leftovers(is_finished: leftovers.IsFinished, connection: Connection, target: Target) -> list[str]:
+    """Remove what finished runs left on a host, except etcd's fence, and return what was released."""
+    released = leftovers.release(connection, is_finished) if _on_systemd(target) else []
+    if isinstance(target, HostEvidence) or isinstance(target.deployment, Unknown):
+        return released
+    fenced = is_finished(target.deployment.fenced_by)
+    if isinstance(target.place, Place) and (run := leftovers.stale_lock(connection, target.place, is_finished)):
+        if not fenced and kubelet.UNIT in target.deployment.units:  # a fenced pod needs its image pinned
+            pin_images.unpin(connection, run)
+        connection.call(files.remove_made, Path(target.place.work, "lock.json"))
+        released.append("the lock")
+    if fenced:
+        raise RequorumError(
+            (f"released {', '.join(released)}; " if released else "")
+            + f"etcd stays fenced, because run {target.deployment.fenced_by} finished without it: "
+            f"requorum member replace {shlex.quote(target.name)}"
+        )
+    return released
+
+
+def _lift(names: Sequence[str], is_finished: leftovers.IsFinished, connection: Connection, target: Target) -> str:
     """Lift the fences of these names; where no member has any left, an earlier try ended halfway: then all that are by hand."""
-    notes = []
+    notes = _release_leftovers(is_finished, connection, target)
 
     def lifted(fences: Sequence[str]) -> list[str]:
         return [fence for fence in fences if fence in names or (not names and fence.startswith(BY_HAND))]

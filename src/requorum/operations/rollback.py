@@ -20,9 +20,10 @@ from requorum.operations.operator import Operator
 from requorum.procedures.values import PlanMember, trees_of, work_of
 from requorum.reports.runs import PartLeft, Rollback
 from requorum.run import journal as journals
+from requorum.run import order, wayout
 from requorum.run import rollback as rollback_run
-from requorum.run import wayout
 from requorum.run.context import Context
+from requorum.run.journal import Journal
 from requorum.run.steps import prove
 from requorum.survey import live
 from requorum.survey.evidence import LiveEvidence
@@ -54,6 +55,7 @@ def roll_back(
             ask=lambda _: True,
             take_over=take_over,
         )
+        _gate_superseded(journal)
         _gate_lost_journal(context)
         since = writes_since(context) if journal.state != journals.ROLLING_BACK else 0
         _gate(context, operator, since, discard_writes)
@@ -93,6 +95,25 @@ def _gate(context: Context, operator: Operator, since: int, discard_writes: int)
             code="writes-since-recovery",
             hint=f"if that is meant: --discard-writes {max(since, 1)} (they stay in the set-aside data until cleanup)",
         )
+
+
+def _gate_superseded(journal: Journal) -> None:
+    """Refuse to roll a finished run back underneath a later one, whose data the cluster now serves."""
+    if journal.state != journals.FINISHED:
+        return
+    later, run = order.later_runs(journal), journal.plan.run
+    if not later and not journal.superseded_by:
+        return
+    newest = later[0].run if later else journal.superseded_by
+    hint = f"this run can no longer be rolled back; requorum cleanup {run} deletes the data that it set aside"
+    if not journal.superseded_by and all(plan.kind != "replace member" for plan in later):
+        hint = f"if you mean to undo that run too, start with it: requorum rollback {newest}"
+    raise Refused(
+        f"run {run} was superseded by run {newest}: rolling it back would take the cluster's newer data out of service",
+        code="run-superseded",
+        changed="nothing was changed",
+        hint=hint,
+    )
 
 
 def _gate_lost_journal(context: Context) -> None:

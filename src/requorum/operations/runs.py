@@ -19,10 +19,11 @@ from requorum.operations.operator import Operator
 from requorum.procedures import make
 from requorum.procedures.values import PlanMember, snap_work_of, trees_of, wal_work_of, work_of
 from requorum.reports.runs import RunOnHosts, Runs
-from requorum.run import fetch, lock, rollback, wayout
+from requorum.run import fetch, leftovers, lock, order, rollback, wayout
 from requorum.run import journal as journals
 from requorum.run.journal import Journal
 from requorum.run.steps import pin_images
+from requorum.survey import gather
 
 
 def known(at: Where) -> Runs:
@@ -76,6 +77,7 @@ def clean_up(run: str, at: Where, operator: Operator, *, without: Sequence[str] 
         _gate_state(journal, named)
         _gate_absent(journal, named)
         members = [member for member in journal.plan.members if member.host not in named]
+        _gate_services(journal, named, journal.connections)
         _gate_members(journal, members, journal.connections)
         rolled_back = journal.state in (journals.ROLLED_BACK, journals.ROLLING_BACK)
         if rolled_back:
@@ -85,6 +87,8 @@ def clean_up(run: str, at: Where, operator: Operator, *, without: Sequence[str] 
         operator.gate(f"This removes {what} and the run's snapshots for good.", journal.plan.cluster)
         if not (journal.folder / "plan.json").exists():
             raise UsageError(f"there is no run {run} here")
+        if not rolled_back and not journal.plan.switches:
+            order.mark_earlier_runs(journal)
         for host in make.with_images(journal.plan):
             if host.name not in named:
                 pin_images.unpin(journal.connections[host.name], run)
@@ -136,8 +140,26 @@ def _gate_members(journal: Journal, members: Sequence[PlanMember], connections: 
             raise Refused(
                 f"{member.name} is locked by run {other}",
                 code="other-run-active",
-                hint=f"requorum resume {other}, or requorum rollback {other}",
+                hint="requorum fence --lift removes the lock; then rerun this command"
+                if held["run"] == journal.plan.run and member.host in journal.left_out
+                else f"requorum resume {other}, or requorum rollback {other}",
             )
+
+
+def _gate_services(journal: Journal, without: Sequence[str], connections: Connections) -> None:
+    """Refuse while a host that was left out still has this run's fences: only its journal shows that they may be lifted."""
+    for host in journal.plan.hosts:
+        if host.name in journal.left_out and host.name not in without and (host.services or host.pods):
+            connection = connections[host.name]
+            if leftovers.runs_fencing(
+                [*gather.services_of(connection), *gather.pods_of(connection)], journal.plan.run.__eq__
+            ):
+                raise Refused(
+                    f"kubelet or the control plane on {host.name} is still fenced by this run",
+                    code="member-fenced",
+                    changed="nothing was removed",
+                    hint="requorum fence --lift starts them again; then rerun this command",
+                )
 
 
 def _gate_old_data(journal: Journal, members: Sequence[PlanMember], connections: Connections) -> None:

@@ -9,6 +9,7 @@ from requorum.etcd.versions import minor_of, numbers
 from requorum.procedures import gates, rejoining
 from requorum.procedures.values import Phase, Plan, PlanHost, PlanMember, Step, StepKind, images_of
 from requorum.reasons import Reason, add_warnings, reasons_of, with_warnings
+from requorum.survey.around_values import Around
 from requorum.survey.evidence import Binaries, DbEvidence, MemberConfig, MemberEvidence, Place, Survey, Unknown
 from requorum.verdict import around, poweroff, values, versions
 from requorum.verdict.basis import start_loss
@@ -334,6 +335,7 @@ def new_plan(
         danger_findings=dangers,
         seen_revision=survey.seen_revision,
         full=any(_is_full(member) for member in survey.members),
+        earlier_runs=_runs_kept(survey),
         hosts=tuple(
             PlanHost(name=host.name, roles=host.roles, address=host.address, services=host.services, pods=host.pods)
             for host in survey.hosts
@@ -343,6 +345,11 @@ def new_plan(
     return with_warnings(
         plan, (*_left_alone(survey), *([Reason(code="nodes-cordoned", text=cordoned)] if cordoned else []))
     )
+
+
+def _runs_kept(survey: Survey) -> tuple[str, ...]:
+    found = [member.around for member in survey.members if isinstance(member.around, Around)]
+    return tuple(sorted({kept.run for one in found for kept in one.runs}))
 
 
 def _is_full(member: MemberEvidence) -> bool:

@@ -177,6 +177,7 @@ class Plan:
     ``lost`` names a member that a replacement only removes, because kubeadm adds its successor: none is ``replaced`` then.
 
     ``warning_reasons`` and ``danger_findings`` give the code and the subject of each of ``warnings`` and ``dangers``.
+    ``earlier_runs`` are the runs that the members kept when the plan was made.
     """
 
     schema: Literal["requorum/Plan/v1"] = "requorum/Plan/v1"
@@ -214,6 +215,7 @@ class Plan:
     full: bool = False
     lost: str = ""
     power: Power = Power()
+    earlier_runs: tuple[str, ...] = ()
 
     @property
     def switches(self) -> bool:

@@ -45,7 +45,7 @@ def _warning(member: PlanMember) -> Reason:
         code="member-left-out",
         subject=member.name,
         text=f"{member.name} was left out, and is a member that does not run: when {member.host} is back, or another host "
-        f"takes its place: requorum member replace {member.name}",
+        f"takes its place: requorum member replace {member.name}; if it rejoins by itself: requorum fence --lift",
     )
 
 

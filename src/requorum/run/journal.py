@@ -11,7 +11,7 @@ import getpass
 import json
 import os
 import re
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, TypeVar
@@ -33,7 +33,7 @@ from requorum.survey import codec
 _RUN_NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9-]*")
 BEGIN, DONE, FAILED, UNDONE = "begin", "done", "failed", "undone"
 FINISHED, ROLLING_BACK, ROLLED_BACK = "finished", "rolling back", "rolled back"
-LEFT_OUT, DISCARDING = "left out", "discarding"
+LEFT_OUT, DISCARDING, SUPERSEDED = "left out", "discarding", "superseded"
 ROOM = 1 << 20
 """Bytes to which a journal may grow whatever fills the disk: its longest lines, decision and proof, have some kilobytes."""
 R = TypeVar("R")
@@ -59,6 +59,7 @@ class Journal:
     that cannot be asked now, and why; ``left_out`` those without which the run goes on for good. ``operators`` says when each
     ``user@machine`` first wrote to it, ``reached`` when each kind of event first came. ``discarded`` are the writes that a
     rollback was allowed to take out of service. ``successor`` is the run that has taken this one over, and so ended it.
+    ``superseded_by`` is a later run that has been cleaned up.
     """
 
     folder: Path
@@ -71,6 +72,7 @@ class Journal:
     last_sign: str = ""
     discarded: int = 0
     successor: str = ""
+    superseded_by: str = ""
     operators: dict[str, str] = field(default_factory=dict)
     reached: dict[str, str] = field(default_factory=dict)
     absent: dict[str, str] = field(default_factory=dict)
@@ -113,10 +115,19 @@ class Journal:
     def succeed(self, earlier: str, member: PlanMember) -> None:
         """Write into the journal of a shutdown or a startup that this run has taken it over; the same line on every host."""
         line = {"at": self.plan.made, "event": FINISHED, "step": "", "member": "", "successor": self.plan.run}
+        self._add_to(earlier, [member], line)
+
+    def supersede(self, earlier: Plan) -> None:
+        """Write into the journal of an earlier run that this one came after it; the same line on every host."""
+        line = {"at": earlier.made, "event": SUPERSEDED, "step": "", "member": "", "run": self.plan.run}
+        self._add_to(earlier.run, self.plan.members, line)
+
+    def _add_to(self, run: str, members: Sequence[PlanMember], line: Line) -> None:
         raw = json.dumps(line, separators=(",", ":")).encode() + b"\n"
-        if host := self.host_of(member):
-            host.call(linefile.append_if_there, _beside(member, earlier), raw)
-        linefile.append_if_there(self.folder.with_name(earlier) / self.path.name, raw)
+        for member in members:
+            if host := self.host_of(member):
+                host.call(linefile.append_if_there, _beside(member, run), raw)
+        linefile.append_if_there(self.folder.with_name(run) / self.path.name, raw)
 
     def host_of(self, member: PlanMember) -> Connection | None:
         """The way to a member's host; None where it cannot be asked, or is another machine and no connection was made."""
@@ -140,6 +151,9 @@ class Journal:
 
     def _take(self, line: dict[str, Any]) -> None:
         event, step = line.get("event"), str(line.get("step", ""))
+        if event == SUPERSEDED:  # written by another run, so it is no sign of this one
+            self.superseded_by = str(line.get("run"))
+            return
         when = str(line.get("at", ""))
         self.last_sign = max(self.last_sign, when)
         for firsts, key in ((self.operators, str(line.get("by", ""))), (self.reached, str(event))):

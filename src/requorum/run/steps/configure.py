@@ -5,6 +5,7 @@ from dataclasses import dataclass, field
 from requorum.deployments import kinds
 from requorum.procedures import configuration
 from requorum.procedures.values import Plan, PlanMember
+from requorum.run import leftovers
 from requorum.run.context import Context, folders_of, nothing_runs, take_out_written
 from requorum.run.steptype import StepType
 
@@ -26,6 +27,9 @@ def do(context: Context, member: PlanMember) -> Configured:
     kind, host = kinds.of(member.deployment), context.host(member)
     if kind.fenced_by(host, member.deployment):
         nothing_runs(context, member)
+    if member.role == "replace" and member.deployment.supervised:  # its host may have missed the end of an earlier run
+        places = [(other.host, other.place) for other in context.members]
+        leftovers.release(host, leftovers.finished_on(context.connections, places))
     changes = configuration.settings(context.plan, member)
     for_now = configuration.for_now(context.plan, member)
     kind.lift(host, member.deployment, context.plan.run, changes, for_now)

@@ -1,0 +1,68 @@
+"""Find and remove the fences that a finished run left on a host, because the host was down when the run ended."""
+
+import contextlib
+from collections.abc import Callable, Iterable, Sequence
+from pathlib import Path
+
+from requorum.deployments import controlplane
+from requorum.deployments.runnames import is_power_run
+from requorum.errors import RequorumError
+from requorum.hosts import units
+from requorum.hosts.connection import Connection, Connections
+from requorum.hosts.everywhere import at_once
+from requorum.run import fetch, journal, lock
+from requorum.survey import gather
+from requorum.survey.evidence import ControlPod, Place, Service, Survey
+
+IsFinished = Callable[[str], bool]
+
+
+def finished_on(connections: Connections, places: Sequence[tuple[str, Place]]) -> IsFinished:
+    """Return a test of whether a recovery or replacement has finished, according to most of the members at ``places``.
+
+    A run of another cluster on the same hosts is unknown to them, so its fences are never taken for leftovers.
+    """
+
+    def is_finished(run: str) -> bool:
+        if not journal.is_run_name(run) or is_power_run(run):
+            return False
+        states = at_once(lambda at: fetch.state_on(connections[at[0]], Path(at[1].work, run)), places)
+        return 2 * states.count(journal.FINISHED) > len(states)
+
+    return is_finished
+
+
+def finished_in(survey: Survey, connections: Connections) -> IsFinished:
+    """Return :func:`finished_on` for the members of a survey."""
+    places = [(member.host, member.place) for member in survey.members if isinstance(member.place, Place)]
+    return finished_on(connections, places)
+
+
+def runs_fencing(fenced: Iterable[Service | ControlPod], is_finished: IsFinished) -> list[str]:
+    """Return the finished runs that still fence any of these units and pods."""
+    return sorted(filter(is_finished, {run for one in fenced for run in one.fences}))
+
+
+def release(connection: Connection, is_finished: IsFinished) -> list[str]:
+    """Remove finished runs' fences from kubelet and the control plane, start what ran before, and return its names.
+
+    The run would have done this on every host, whether or not its etcd member serves. etcd's own fence stays.
+    """
+    services, pods = gather.services_of(connection), gather.pods_of(connection)
+    runs = runs_fencing([*services, *pods], is_finished)
+    services = tuple(service for service in services if set(runs) & set(service.fences))
+    pods = tuple(pod for pod in pods if set(runs) & set(pod.fences))
+    for run in runs:
+        controlplane.give_back(connection, pods, run)
+    if services:
+        connection.call(units.unfence, [service.unit for service in services], runs)
+        connection.call(units.start, [service.unit for service in reversed(services) if service.wanted], wait=False)
+    return [*(service.unit.removesuffix(".service") for service in services), *(pod.program for pod in pods)]
+
+
+def stale_lock(connection: Connection, place: Place, is_finished: IsFinished) -> str:
+    """Return the finished run that still holds a member's lock, or an empty string."""
+    run = ""
+    with contextlib.suppress(RequorumError):  # whoever needs an unreadable lock reports it
+        run = lock.read_at(connection, Path(place.work, "lock.json")).get("run", "")
+    return run if is_finished(run) else ""

@@ -1,0 +1,51 @@
+"""A host dies during a recovery and returns after it. The suggested commands bring it fully back."""
+
+import re
+
+import pytest
+
+from tests.cli.process import finding_codes
+
+from .world import fails_to_start, frozen, thawed
+
+pytestmark = pytest.mark.timeout(1500)
+
+
+@pytest.mark.parametrize(
+    ("step", "command", "pods"),
+    [
+        ("preflight", "member replace etcd3", False),
+        ("prove", "fence --lift", False),
+        pytest.param("preflight", "member replace node3", True, marks=pytest.mark.kubeadm),
+    ],
+)
+def test_a_host_misses_the_end_of_a_recovery(up, step, command, pods):
+    world = up(kubeadm=pods)
+    fails_to_start(world)
+    yes = world.yes
+    child = world.start("recover", *yes)
+    child.wait_for_step(step)
+    frozen(child)
+    world.lab.cut("node3")
+    thawed(child)
+    world.end(child, codes=(7,))
+    run = world.run_name()
+    report = world.requorum("resume", run, "--without", "node3", *yes, "-o", "json", codes=(3,), seconds=400).answer
+    assert report["predicted_lost_max"] == 0
+    world.running("node1", "node2")
+
+    world.lab.boot("node3")
+    if step == "prove":
+        world.lab.wait_healthy()
+    checked = world.end(world.start("check", "--wait", "2m", "-o", "json"), codes=(1,), judged=True).answer
+    (finding,) = [one for one in checked["findings"] if one["code"] == "fence-left"]
+    assert re.search(r"requorum (.*)", finding["text"])[1] == command
+    world.fails("member-fenced", "cleanup", run, *yes)
+
+    world.requorum(*command.split(), *world.yes, seconds=400)
+    world.running(*world.disks)
+    assert world.left_over() == []
+    world.audited()
+    checked = world.end(world.start("check", "-o", "json"), codes=(0, 3), judged=True).answer
+    assert finding_codes(checked, "danger") == []
+    world.requorum("cleanup", run, *yes)
