@@ -148,6 +148,8 @@ def _gate_members(journal: Journal, members: Sequence[PlanMember], connections: 
 
 def _gate_services(journal: Journal, without: Sequence[str], connections: Connections) -> None:
     """Refuse while a host that was left out still has this run's fences: only its journal shows that they may be lifted."""
+    if journal.plan.switches:
+        return  # a startup lifts those fences without the journal
     for host in journal.plan.hosts:
         if host.name in journal.left_out and host.name not in without and (host.services or host.pods):
             connection = connections[host.name]
