@@ -114,7 +114,8 @@ def _files(blockers: Blockers, found: _Found) -> Iterator[Item]:
             whole = sorted(
                 {str(entry.path.parent if entry.path.parent.name == run else entry.path) for entry in entries}
             )
-            if (count := rolled_back.writes(blockers.survey).get(run)) and what == _TREES["rolled-back"]:
+            count = rolled_back.writes(blockers.survey).get(run)
+            if count and group[0].path.name.removesuffix("-wal") == "rolled-back":
                 what += f", with {rolled_back.counted(count)} that the cluster lacks"
             forgotten = bool(run) and blockers.standing(run).forgotten and not blockers.is_live(run)
             yield Item(
