@@ -1,6 +1,8 @@
 """On a host without Python, scripts share a few root shells, and stay as separate as if each had its own."""
 
 import os
+import subprocess
+import sys
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
@@ -138,3 +140,23 @@ def test_a_script_that_overran_is_waited_for(host, shell, told, tmp_path):
         finally:
             (tmp_path / "fifo").write_text("\n")
         assert ended.result()
+
+
+def test_only_a_connection_that_holds_the_same_path_is_waited_for(hosts, host, told, tmp_path):
+    """The other process stands for a command on another cluster, and then for one on the same member."""
+    script = (
+        "import sys; from requorum.hosts.address import Address; from requorum.hosts.connection import Connections\n"
+        "with Connections({'node1': Address(host='node1')}) as hosts:\n"
+        "    hosts['node1'].hold(sys.argv[1]); print(flush=True); sys.stdin.read()"
+    )
+    theirs = str(tmp_path / "theirs")
+    argv = [sys.executable, "-c", script, theirs]
+    with ThreadPoolExecutor(1) as pool, subprocess.Popen(argv, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as other:
+        assert other.stdout.readline()
+        held = pool.submit(host.hold, str(tmp_path / "ours"))
+        wait_until(lambda: told or held.done(), "the other path is held", 60)
+        assert told == []
+        held = pool.submit(host.hold, theirs)
+        wait_until(lambda: told or held.done(), "the wait is announced", 60)
+        assert not held.done()
+    held.result()

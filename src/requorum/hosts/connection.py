@@ -21,7 +21,7 @@ from requorum.hosts.address import Address
 from requorum.hosts.channel import Channel
 from requorum.hosts.everywhere import at_once
 from requorum.hosts.rootshells import RootShells
-from requorum.hosts.shell import Shell
+from requorum.hosts.shell import Shell, tag_of
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -34,8 +34,9 @@ _PYTHONS = ("python3", "/usr/bin/python3", "/usr/libexec/platform-python", "/opt
 
 _START = """for p in {}; do command -v "$p" >/dev/null 2>&1 || continue; "$p" -I -u -c "$1"
 status=$?; [ $status = 97 ] || exit $status; done
-echo '{{"no_python": true}}'; exec env "$2" cat > /dev/null"""
-"""Start the agent. Without a Python the session stays open and carries the others, with the tag that ``$2`` assigns."""
+echo '{{"no_python": '$$'}}'; exec env "$2" cat > /dev/null"""
+"""Start the agent. Without a Python the session tells its pid, stays open and carries the others, with the tag that ``$2``
+assigns."""
 
 
 _WHY = "requorum: "
@@ -145,6 +146,7 @@ class OverSsh:
         self._held: list[str] = []
         self._tag = ""
         self._master_tag = ""
+        self._master_pid = 0
         self._shells = RootShells(name, functools.partial(self._session, tagged=False), lambda: self._tag)
         self._unfit_python = ""
         self.sudo_unresolved = False
@@ -195,20 +197,13 @@ class OverSsh:
         with activity.waiting(self.name, lambda: _EARLIER_WORK):
             busy.wait(self.name, lambda: channel.call(busy.hold, (path,), {}), self._tell)
 
-    def _wait_for_others(self, shell: Shell, paths: Collection[str]) -> None:
+    def _hold_without_python(self, shell: Shell, paths: Collection[str]) -> None:
+        """Wait for other connections that hold any of ``paths``, then show in the tag of all later work that this one does."""
         with activity.waiting(self.name, lambda: _EARLIER_WORK):
-            shell.wait_for_others(" ".join([self._tag, *self._sibling_tags(paths)]), self._tell)
-
-    def _sibling_tags(self, paths: Collection[str]) -> list[str]:
-        """Return the tags of this process's other open connections, such as those of another cluster on the same host.
-
-        They stay open until the command ends, so waiting for them would never end. One that holds one of ``paths`` does count.
-        """
-        return [
-            other._tag
-            for other in _OPEN.copy()
-            if other is not self and other._master is not None and set(paths).isdisjoint(other._held)
-        ]
+            shell.wait_for_others(self._tag, self._tell, paths)
+            self._tag = tag_of(self._master_tag, {*self._held, *paths})
+            shell.show_tag_while(self._master_pid)
+            shell.wait_for_others(self._tag, self._tell, paths)  # another may have stopped waiting at the same moment
 
     def _login_stage(self) -> str:
         """ssh creates its control socket as soon as it has logged in."""
@@ -231,30 +226,31 @@ class OverSsh:
         self._shells.close()
         with contextlib.suppress(FileNotFoundError):
             self.control.unlink()
-        self._tag = secrets.token_hex(8)
+        self._master_tag = secrets.token_hex(8)
+        self._tag = tag_of(self._master_tag)
         argv = openssh.client_args(self.address, self.control, master=True)
-        script = "echo ready; exec cat > /dev/null"
+        script = "echo $$; exec cat > /dev/null"
         command = openssh.as_root(script, [], password=bool(self.password), tag=self._tag)
         master = openssh.Session(argv, command, self.password, self._on_error_line)
         timer = openssh.killer(master, HELLO_SECONDS)
         with activity.waiting(self.name, self._login_stage):
             ready = master.stdout.readline(4096)
         timer.cancel()
-        if ready.strip() != b"ready":
+        if not ready.strip().isdigit():
             master.end()
             raise openssh.why(self.name, self.address, master.said())
+        self._master_pid = int(ready)
         self._adopt_master(master)
 
     def _adopt_master(self, master: openssh.Session) -> None:
         try:
             self._shells.prepare()
             if self._held and self._shell is not None:
-                self._wait_for_others(self._shell, self._held)
+                self._hold_without_python(self._shell, self._held)
         except BaseException:
             master.end()  # nothing may be done over it: the next one waits again
             raise
         self._master = master
-        _OPEN.add(self)
 
     def begin(self) -> None:
         """Let ssh log in while this process does something else; whatever goes wrong is told by the first call."""
@@ -271,7 +267,7 @@ class OverSsh:
             self.control.unlink()  # of a master that died
         trace.command("this machine", argv)
         self._master_tag = secrets.token_hex(8)
-        words = [bundle.BOOT, f"{openssh.TAG}={self._master_tag}"]
+        words = [bundle.BOOT, f"{openssh.TAG}={tag_of(self._master_tag)}"]
         command = openssh.as_root(_START.format(pythons), words, password=bool(self.password))
         return openssh.Session(argv, command, self.password, self._on_error_line)
 
@@ -293,8 +289,8 @@ class OverSsh:
             hello = {}
         if "hello" in hello:
             return session, True
-        if "no_python" in hello:
-            self._tag = self._master_tag
+        if "no_python" in hello and isinstance(hello["no_python"], int):
+            self._tag, self._master_pid = tag_of(self._master_tag), hello["no_python"]
             return session, False
         session.process.kill()
         session.end()
@@ -304,7 +300,8 @@ class OverSsh:
         """Be the only one that acts there, on every connection from now on."""
         channel = self._connected()
         if isinstance(channel, Shell):
-            self._wait_for_others(channel, [path])
+            if path not in self._held:
+                self._hold_without_python(channel, [path])
         else:
             self._wait(channel, path)
         if path not in self._held:
@@ -339,7 +336,6 @@ class OverSsh:
 
     def close(self) -> None:
         """End the agent and with it the connection."""
-        _OPEN.discard(self)
         self._shells.close()
         if self._begun is not None:
             self._begun.process.kill()
@@ -351,10 +347,6 @@ class OverSsh:
         if self._master is not None:
             self._master.end()
             self._master = None
-
-
-_OPEN: set[OverSsh] = set()
-"""The open connections to hosts without Python."""
 
 
 class Connections:

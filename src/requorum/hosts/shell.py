@@ -7,9 +7,10 @@ etcd's files in depth is the survey's (:mod:`requorum.survey.without_python`).
 
 import contextlib
 import errno
+import hashlib
 import os
 import signal
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Sequence
 from pathlib import Path
 from typing import IO, Any, ParamSpec, TypeVar
 
@@ -50,6 +51,18 @@ _MUST_EXIST = (
 """Exits unless ``$1`` exists. ``test -e`` also fails below a directory that may not be searched, which is not absence."""
 MUST_BE_READABLE = _MUST_EXIST + f'[ -r "$1" ] && {{ [ ! -d "$1" ] || [ -x "$1" ]; }} || exit {DENIED}; '
 """Exits with MISSING or DENIED unless the file or directory ``$1`` can be read."""
+
+
+def tag_of(connection: str, held: Collection[str] = ()) -> str:
+    """Return the tag for a connection's processes: its id, a colon, and a digest of each path that it holds.
+
+    Without an agent nothing can keep a file locked, so the tags show who holds what.
+    """
+    return f"{connection}:{','.join(_digests(held))}"
+
+
+def _digests(paths: Collection[str]) -> list[str]:
+    return sorted(hashlib.sha256(os.fsencode(path)).hexdigest()[:16] for path in paths)
 
 
 class Shell:
@@ -125,16 +138,20 @@ class Shell:
     def hold(self, path: str) -> None:
         """The connection that carries this waits for what others left behind."""
 
-    def wait_for_others(self, tag: str, tell: Callable[[str], object] = str) -> None:
-        """Wait until nothing is at work there any more that was started over another connection than ``tag``'s.
+    def wait_for_others(self, tag: str, tell: Callable[[str], object] = str, paths: Collection[str] = ()) -> None:
+        """Wait until no process is left of another connection than ``tag``'s that holds one of ``paths`` (:func:`tag_of`).
 
-        ``tag`` may be several tags, separated by spaces.
+        A tag of version 0.2.0 does not show what it holds, so it is always waited for.
         """
-        busy.wait(self.name, lambda: self._other(tag), tell)
+        busy.wait(self.name, lambda: self._other(tag, paths), tell)
 
-    def _other(self, tag: str) -> Worker | None:
+    def show_tag_while(self, pid: int) -> None:
+        """Keep a process with the current tag alive for as long as ``pid``, so that others see it between two scripts too."""
+        self.do('sh -c "$1" requorum-hold "$2" </dev/null >/dev/null 2>&1 &', _SHOW_TAG, pid)
+
+    def _other(self, tag: str, paths: Collection[str]) -> Worker | None:
         """What is at work there over another connection, if it does not end at once."""
-        said = self.do(_OTHERS, tag, int(busy.TRY_SECONDS)).strip()
+        said = self.do(_OTHERS, tag.partition(":")[0], int(busy.TRY_SECONDS), " ".join(_digests(paths))).strip()
         if not said:
             return None
         pid, seconds, doing = f"{said} ".split(" ", 2)  # a process that is ending has no command line
@@ -156,10 +173,14 @@ class Shell:
             self._shells.close()
 
 
+# Killing this process ends its connection: it must not let others in while that goes on working.
+_SHOW_TAG = f"""unset {openssh.TAG}; trap 'kill "$1"; exit' TERM; while [ -e "/proc/$1/fd/0" ]; do sleep 0.2; done"""
 _OTHERS = (
-    "end=$(($(date +%s) + $2)); while :; do found=; for p in /proc/[0-9]*; do "
-    f"t=$(tr '\\000' '\\n' < \"$p/environ\" 2>/dev/null | sed -n 's/^{openssh.TAG}=//p'); "
-    '[ -n "$t" ] && case " $1 " in *" $t "*) ;; *) found=$p;; esac; done; [ "$found" ] || exit 0; '
+    "end=$(($(date +%s) + $2)); while :; do found=; "
+    f"for p in $(grep -las {openssh.TAG}= /proc/[0-9]*/environ); do p=${{p%/*}}; "
+    f"t=$(tr '\\000' '\\n' 2>/dev/null < \"$p/environ\" | sed -n 's/^{openssh.TAG}=//p'); "
+    'case "$t" in ""|"$1"|"$1":*) ;; *:*) for d in $3; do case "${t#*:}" in *"$d"*) found=$p;; esac; done;; '
+    '*) found=$p;; esac; done; [ "$found" ] || exit 0; '
     # A process that has ended since the scan says nothing about the others: scan again.
     '[ "$(date +%s)" -ge "$end" ] && s=$(stat -c %Y "$found" 2>/dev/null) && break; sleep 0.2; done; '
     'echo "${found#/proc/} $(($(date +%s) - s)) $(tr "\\000" " " < "$found/cmdline")"'
