@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import functools
+import math
 import sys
 from collections.abc import Callable, Sequence
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, TypeVar
 
@@ -68,22 +70,31 @@ def explain(func: F) -> F:
 
 
 def duration(name: str, default: str | None, text: str) -> Callable[[F], F]:
-    """An option that comes to seconds."""
-    return click.option(name, default=default, callback=_seconds, metavar="TIME", help=text)
+    """A timeout option, in seconds. A number without a unit is seconds."""
+    parse = partial(_seconds, bare_unit="s", below=1e6, examples="90s, 10m or 1h")
+    return click.option(name, default=default, callback=parse, metavar="TIME", help=text)
 
 
-def _seconds(_ctx: click.Context, _param: click.Parameter, value: str | None) -> float | None:
-    """``90``, ``90s``, ``10m`` or ``1h``."""
+def age(name: str, text: str) -> Callable[[F], F]:
+    """An age option, in seconds. The unit is required: ``30`` taken for seconds would select nearly everything."""
+    parse = partial(_seconds, bare_unit="", below=math.inf, examples="12h, 30d or 2w")
+    return click.option(name, callback=parse, metavar="DURATION", help=text)
+
+
+def _seconds(
+    _ctx: click.Context, _param: click.Parameter, value: str | None, *, bare_unit: str, below: float, examples: str
+) -> float | None:
+    """Parse a number with one of the units s, m, h, d and w."""
     if value is None:
         return None
-    units = {"s": 1, "m": 60, "h": 3600}
-    number, factor = (value[:-1], units[value[-1]]) if value[-1:] in units else (value, 1)
+    units = {"s": 1, "m": 60, "h": 3600, "d": 86400, "w": 7 * 86400}
+    number, unit = (value[:-1], value[-1]) if value[-1:] in units else (value, bare_unit)
     try:
-        seconds = float(number) * factor
-    except ValueError:
-        raise click.BadParameter(f"not a duration: {value!r}; use 90s, 10m or 1h") from None
-    if not 0 <= seconds < 1e6:
-        raise click.BadParameter(f"not a duration: {value!r}; use 90s, 10m or 1h")
+        seconds = float(number) * units[unit]
+    except (ValueError, KeyError):
+        seconds = math.nan
+    if not 0 <= seconds < below:
+        raise click.BadParameter(f"not a duration: {value!r}; use {examples}")
     return seconds
 
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import math
 from dataclasses import replace
 from typing import TYPE_CHECKING
 
@@ -14,8 +13,6 @@ from requorum.errors import UsageError
 
 if TYPE_CHECKING:
     from requorum.operations.hosts import Where
-
-_SECONDS = {"s": 1, "m": 60, "h": 3600, "d": 86400, "w": 7 * 86400}
 
 
 @click.command()
@@ -48,25 +45,12 @@ def runs(run: str, where: Where, output: str) -> None:
     render_records.runs(known, whole=bool(run) or output == "wide", again=options.again(where))
 
 
-def _age(_ctx: click.Context, _param: click.Parameter, value: str | None) -> float | None:
-    """Parse an age into seconds. The unit is required: ``30`` taken for seconds would select nearly every run."""
-    if value is None:
-        return None
-    try:
-        seconds = float(value[:-1]) * _SECONDS[value[-1:]]
-    except (ValueError, KeyError):
-        seconds = math.nan
-    if not 0 <= seconds < math.inf:
-        raise click.BadParameter(f"not a duration: {value!r}; use 12h, 30d or 2w")
-    return seconds
-
-
 @click.command()
 @click.argument("run", default="", shell_complete=complete.runs)
 @options.where
 @options.without
 @click.option("--all", "every", is_flag=True, help="Clean up every run of the cluster, on its hosts or this machine.")
-@click.option("--older-than", callback=_age, metavar="DURATION", help="Like --all, for runs this old (12h, 30d, 2w).")
+@options.age("--older-than", "Like --all, for runs this old (12h, 30d, 2w).")
 @click.option("--delete-newer-data", is_flag=True, help="Also delete data that the cluster lacks, or may lack.")
 @click.option("--take-over", is_flag=True, help="Remove a superseded run's lock whose holder is certainly gone.")
 @consent.options
