@@ -126,3 +126,11 @@ def test_a_run_goes_on_without_a_member_that_the_disks_know_only_by_id():
     agreed = without(make_plan(three, decide(three), run="r1", tools="/opt"), {"host3": "no route"})
     assert agreed.member("m3").config.peer_urls == (url(3),)
     assert ("member-off", "3") not in warnings(look_again.plan_now(agreed, two, decide(two)))
+
+
+def test_a_warning_names_the_host_of_a_voter_that_has_only_an_id():
+    survey = two_of_three(off(address="10.0.0.3"))
+    plan = make_plan(survey, decide(survey), run="r1", tools="/opt", powered_off=("node3", "3"))
+    (reason,) = [reason for reason in plan.warning_reasons if reason.code == "member-off"]
+    assert (reason.subject, reason.text.split()[0]) == ("3", "node3")
+    assert "requorum member replace node3" in reason.text

@@ -5,7 +5,6 @@ import os
 import secrets
 import shlex
 from collections.abc import Sequence
-from dataclasses import replace
 from pathlib import Path
 
 import msgspec
@@ -18,7 +17,6 @@ from requorum.operations import survey as surveys
 from requorum.operations.hosts import World
 from requorum.procedures import make, names
 from requorum.procedures.values import Plan
-from requorum.reasons import reasons_of, with_warnings
 from requorum.reports.plan import Planned
 from requorum.reports.survey import SurveyAndVerdict
 from requorum.run import hook_origin, runbook, space, trial
@@ -66,26 +64,9 @@ def from_verdict(
         without=without,
         source_id=source,
     )
-    made = _with_lasting_names(made, judged.survey)
     made = hook_origin.with_hooks(made, world.inventory)
     space.require_room(made, judged.survey)
     return Planned(survey=judged.survey, verdict=judged.verdict, plan=runbook.written_out(made))
-
-
-def _with_lasting_names(made: Plan, survey: Survey) -> Plan:
-    """Name the host of a voter that the disks know only by its ID: after a rebuild, that ID means nothing."""
-    if not made.powered_off:
-        return made
-    known = names.of_survey(survey)
-    return with_warnings(
-        made,
-        (
-            replace(reason, text=reason.text.replace(reason.subject, known.label(reason.subject)))
-            if reason.code in ("member-off", "member-dropped")
-            else reason
-            for reason in reasons_of(made)
-        ),
-    )
 
 
 def obstacle(world: World, judged: SurveyAndVerdict, powered_off: Sequence[str] = ()) -> str:

@@ -1,12 +1,12 @@
 """From a verdict to a plan. The order of the phases is the promise: nothing destructive before everything is known."""
 
 import shlex
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import replace
 
 from requorum.errors import Refused
 from requorum.etcd.versions import minor_of, numbers
-from requorum.procedures import gates, rejoining
+from requorum.procedures import gates, names, rejoining
 from requorum.procedures.values import Phase, Plan, PlanHost, PlanMember, Step, StepKind, images_of
 from requorum.reasons import Reason, add_warnings, reasons_of, with_warnings
 from requorum.survey.around_values import Around
@@ -46,8 +46,9 @@ def make_plan(
         for member in survey.members
         if member.name in without
     )
+    off = _voters_off(survey, verdict)
     survey = replace(survey, members=tuple(member for member in survey.members if member.name not in without))
-    plan = _made(survey, verdict, run, tools, powered_off, source_id, named)
+    plan = _made(survey, verdict, run, tools, powered_off, source_id, named, off)
     left = tuple(
         Reason(
             code="member-excluded",
@@ -65,6 +66,14 @@ def make_plan(
         ),
         *left,
     )
+
+
+def _voters_off(survey: Survey, verdict: Verdict) -> dict[str, str]:
+    """Return the name to print for each voter that was not surveyed. An ID is the last choice: a rebuild changes it."""
+    if not verdict.unsurveyed:
+        return {}
+    known = names.of_survey(survey)
+    return {voter: known.label(voter) for voter in verdict.unsurveyed}
 
 
 def _without_python(survey: Survey, members: Sequence[PlanMember]) -> tuple[str, ...]:
@@ -85,12 +94,13 @@ def _made(
     powered_off: Sequence[str],
     source_id: str,
     named: bool | None,
+    off: Mapping[str, str],
 ) -> Plan:
     if verdict.kind == values.START_AS_IS and not source_id:
-        return _start_plan(survey, verdict, run, tools, tuple(powered_off))
+        return _start_plan(survey, verdict, run, tools, tuple(powered_off), off)
     source = gates.choose(survey, verdict, source_id, powered_off)
     gates.one_disk_each(survey)
-    plan = _rebuild_plan(survey, verdict, source, run, tools, tuple(powered_off))
+    plan = _rebuild_plan(survey, verdict, source, run, tools, tuple(powered_off), off)
     if not (bool(source_id) if named is None else named):
         return plan
     return with_warnings(
@@ -160,7 +170,9 @@ def _was_running(evidence: MemberEvidence) -> bool:
     return not isinstance(evidence.deployment, Unknown) and evidence.deployment.wanted
 
 
-def _start_plan(survey: Survey, verdict: Verdict, run: str, tools: str, powered_off: tuple[str, ...]) -> Plan:
+def _start_plan(
+    survey: Survey, verdict: Verdict, run: str, tools: str, powered_off: tuple[str, ...], off: Mapping[str, str]
+) -> Plan:
     assert verdict.start is not None
     there = {member.name for member in survey.members}
     left = {left.member: left.why for left in verdict.start.left_behind if left.member in there}
@@ -183,10 +195,10 @@ def _start_plan(survey: Survey, verdict: Verdict, run: str, tools: str, powered_
     warnings += tuple(
         Reason(
             code="member-off",
-            subject=name,
+            subject=voter,
             text=f"{name} is off: replace it when it is back (requorum member replace {shlex.quote(name)})",
         )
-        for name in verdict.unsurveyed
+        for voter, name in off.items()
     )
     starting = [member for member in survey.members if member.name not in left]
     warnings += _upgrades(survey, starting)
@@ -251,17 +263,23 @@ def _lost_elsewhere(verdict: Verdict) -> tuple[Reason, ...]:
 
 
 def _rebuild_plan(
-    survey: Survey, verdict: Verdict, source: Source, run: str, tools: str, powered_off: tuple[str, ...]
+    survey: Survey,
+    verdict: Verdict,
+    source: Source,
+    run: str,
+    tools: str,
+    powered_off: tuple[str, ...],
+    off: Mapping[str, str],
 ) -> Plan:
     members = tuple(planned_member(member, "restore", "", survey, tools, run) for member in survey.members)
     warnings = [
         Reason(
             code="member-dropped",
-            subject=name,
+            subject=voter,
             text=f"{name} is off and no member of the rebuilt cluster: its old data cannot join it; when it is back, requorum "
-            f"member replace {name} adds it again",
+            f"member replace {shlex.quote(name)} adds it again",
         )
-        for name in verdict.unsurveyed
+        for voter, name in off.items()
     ]
     if keys := around.v2_keys(survey):
         warnings.append(Reason(code="v2-keys-dropped", text=f"{keys} are not carried over: no db holds them"))
