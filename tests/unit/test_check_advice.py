@@ -9,7 +9,7 @@ from requorum.survey.evidence import Certificate, OffHost
 from requorum.verdict import clocks
 from requorum.verdict.decide import decide
 
-from .clusters import cluster, damaged, host, serving, stopped
+from .clusters import cluster, damaged, host, serving, stopped, unreachable
 from .evidence import peers
 
 DAY = 86400.0
@@ -80,3 +80,20 @@ def test_a_member_is_missing_from_the_inventory_only_if_no_host_can_be_its_own(o
 def test_a_replacement_is_suggested_only_if_it_would_begin(others, command):
     survey = cluster(*others, damaged(3))
     assert ["requorum", *advice.way_back(survey, decide(survey), "m3", "/opt")] == command.split()
+
+
+@pytest.mark.parametrize("learner", [False, True])
+@pytest.mark.parametrize(
+    ("third", "command"),
+    [
+        ((damaged(3),), "requorum member replace m3"),
+        ((unreachable(3),), "requorum member replace host3"),
+        ((), "etcdctl member remove 9"),
+    ],
+    ids=["its host answers", "its host is down", "it has no host"],
+)
+def test_a_member_that_never_started_is_replaced_if_it_has_a_host(third, command, learner):
+    listed = (*peers(1, 2), replace(peers(3)[0], id=9, name="", learner=learner))
+    survey = cluster(serving(1, listed), serving(2, listed), *third)
+    (finding,) = [finding for finding in findings(survey) if finding.code == "member-unstarted"]
+    assert finding.text.endswith(f": {command}")

@@ -99,7 +99,7 @@ def judge(
                 name="initial-cluster-state",
             )
         )
-    findings, silenced = without_accepted([*findings, *more, *standing.findings(survey)], accepted)
+    findings, silenced = without_accepted([*findings, *more, *standing.findings(survey, verdict)], accepted)
     state = state_of(findings)
     worst = next(
         (finding for finding in findings if finding.level == ("danger" if state == "critical" else "warning")), None

@@ -1,24 +1,27 @@
 """How a cluster that serves stands: its margin, who is listed and who answers, its last shutdown and its last backup. Pure."""
 
 import datetime
+import shlex
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
 
 from requorum.procedures import names
 from requorum.procedures.replace import serves
+from requorum.proof import advice
 from requorum.proof.prove import Proof
 from requorum.reasons import reasons_of
 from requorum.survey.evidence import DbEvidence, LiveEvidence, LogEvidence, MemberEvidence, Peer, Survey
 from requorum.verdict import poweroff
 from requorum.verdict.brief import ago
 from requorum.verdict.codes import FindingCode
-from requorum.verdict.values import Finding, Level
+from requorum.verdict.decide import decide
+from requorum.verdict.values import Finding, Level, Verdict
 from requorum.verdict.witnesses import majority, runs_now
 
 OLD_BACKUP = datetime.timedelta(days=7)
 
 
-def findings(survey: Survey) -> Iterator[Finding]:
+def findings(survey: Survey, verdict: Verdict | None = None) -> Iterator[Finding]:
     """Nothing where no member lists the others."""
     if not (listed := _listed(survey)):
         return
@@ -29,10 +32,8 @@ def findings(survey: Survey) -> Iterator[Finding]:
     yield _margin(listed, _serving(survey), {peer.id for peer in strangers})
     for peer in (peer for peer in listed if not peer.name):
         role = "a learner" if peer.learner else "a voter, and counts against the quorum"
-        text = (
-            f"{peer.id:x} ({', '.join(peer.peer_urls)}) was added and has never started; it is {role}: start it, or type "
-            f"etcdctl member remove {peer.id:x}"
-        )
+        way = _way_for_unstarted(survey, verdict or decide(survey), peer)
+        text = f"{peer.id:x} ({', '.join(peer.peer_urls)}) was added and has never started; it is {role}; {way}"
         yield _of_cluster("member-unstarted", "warning", "unstarted", text)
     for member in survey.members:
         if text := _stranger(member, listed):
@@ -57,6 +58,17 @@ def not_serving(survey: Survey, proof: Proof | None) -> Iterator[Finding]:
         missed = [replace(missed[0], text=f"members that do not serve: {', '.join(down)}")] if down else []
     for reason in missed:
         yield _of_cluster("member-not-serving", "warning", "", reason.text)
+
+
+def _way_for_unstarted(survey: Survey, verdict: Verdict, peer: Peer) -> str:
+    """Advise as ``status`` does if the member has a host. requorum has no command for one that has none."""
+    host = next((node.host for node in names.of_survey(survey).nodes if peer.id in node.ids), "")
+    member = next((member for member in survey.members if member.host == host), None)
+    if not host or (member is not None and serves(member)):
+        return f"no host of the inventory is set up for it: start it, or run: etcdctl member remove {peer.id:x}"
+    if member is None or not member.reachable:
+        return f"when {host} is back, run: {shlex.join(['requorum', 'member', 'replace', host])}"
+    return f"run: {shlex.join(['requorum', *advice.way_back(survey, verdict, member.name)])}"
 
 
 def _listed(survey: Survey) -> tuple[Peer, ...]:
