@@ -59,6 +59,16 @@ def test_a_manual_fence_is_listed_until_its_command_lifts_it(requorum, elsewhere
     assert items(elsewhere, three) == []
 
 
+@pytest.mark.etcd
+@pytest.mark.slow
+def test_a_rollback_names_the_manual_fence_that_it_restored(requorum, one):
+    yes, where = confirming(requorum, one), ("-i", one.inventory)
+    requorum("fence", *where, code=0)
+    requorum.killed_at("done", "fence", 1, "recover", *where, *yes)
+    assert requorum.json("rollback", requorum.run_name(), *where, *yes)["fenced_by_hand"] == [one.first.name]
+    assert "fence" in kinds(items(requorum, one))
+
+
 def test_an_unreadable_lock_is_listed(requorum, one):
     path = one.data.with_name(f"{one.data.name}.requorum") / "lock.json"
     path.parent.mkdir()

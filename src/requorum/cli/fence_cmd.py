@@ -12,6 +12,7 @@ from requorum.errors import RequorumError, UsageError
 
 if TYPE_CHECKING:
     from requorum.operations.hosts import Where
+    from requorum.reports.runs import FenceRow
 
 
 @click.command()
@@ -40,7 +41,7 @@ def fence(
         raise UsageError("--run needs --lift")
     with hosts.opened(where, powered_off) as world:
         if lift:
-            done = operation.lift(world, powered_off=powered_off, run=run)
+            done = operation.lift(world, powered_off=powered_off, run=run, options=options.again(where, powered_off))
         else:
             done = operation.fence(world, consent.operator(yes, confirm, output), powered_off=powered_off)
     if options.for_programs(output):
@@ -48,8 +49,23 @@ def fence(
     else:
         made = render.table("host", "", "what")
         for row in done.hosts:
-            made.add_row(row.host, "ok" if row.ok else "failed", row.what)
+            made.add_row(row.host, _outcome(row), row.what)
         screen.console().print(made)
+        for row in (row for row in done.hosts if row.command):
+            screen.say(f"to bring etcd on {row.host} back, run:", f"  {row.command}")
     if done.failed and len(done.failed) == len(done.hosts):
+        if kept := [row for row in done.hosts if row.kept_by]:
+            changes = [f"released {', '.join(row.released)} on {row.host}" for row in kept if row.released]
+            raise RequorumError(
+                f"etcd stays fenced on {', '.join(row.host for row in kept)}, and no host was fully released",
+                changed="; ".join(changes),
+                hint=f"run: {kept[0].command}",
+            )
         raise RequorumError("no host could be " + ("released" if lift else "fenced"))
     return errors.DONE_WITH_WARNINGS if done.failed else errors.DONE
+
+
+def _outcome(row: FenceRow) -> str:
+    if row.kept_by:
+        return "partial" if row.released else "kept"
+    return "ok" if row.ok else "failed"

@@ -20,6 +20,10 @@ def done(report: Rollback, again: Sequence[str]) -> None:
         screen.say(f"etcd is running on {', '.join(report.running)}; its health was not checked")
     if report.stopped:
         screen.say(f"etcd is not running on {', '.join(report.stopped)}")
+    if report.fenced_by_hand:
+        screen.say(f"the manual fence from before the run is in place again on {', '.join(report.fenced_by_hand)}")
+        if not report.left:
+            screen.say("to lift it, run:", f"  {shlex.join(['requorum', 'fence', '--lift', *again])}")
     if report.removed and not report.left:
         screen.say(f"etcd cannot take the removed member {report.removed} back; to add a new one, run:")
         screen.say(f"  {shlex.join(['requorum', 'member', 'replace', report.removed, *again])}")

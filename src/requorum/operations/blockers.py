@@ -4,7 +4,7 @@ import datetime
 import re
 import shlex
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Collection, Iterator, Sequence
 
 from requorum.deployments.runnames import SHUTDOWN, is_power_run
 from requorum.deployments.values import BY_HAND
@@ -30,7 +30,7 @@ class Blockers:
         self.locks = traces.locks(world.connections, self.places)
         self._standings: dict[str, Standing] = {}
         self._neighbours: dict[str, tuple[str, bool]] = {}
-        self._note_neighbours()
+        self._note_neighbours({fence.run for fence in self.fences})
 
     def items(self) -> list[Item]:
         """Return the unfinished runs that hold a fence or a lock, then the fences, then the locks."""
@@ -53,8 +53,16 @@ class Blockers:
         """Return whether a run is at work now, on this cluster or on another one on the same hosts."""
         return any(held.live for held in self.locks if held.run == run) or self._neighbours.get(run, ("", False))[1]
 
+    def is_holding(self, run: str) -> bool:
+        """Return whether a run has a fence or a lock."""
+        return any(fence.run == run for fence in self.fences) or any(held.run == run for held in self.locks)
+
+    def note_neighbours(self, runs: Collection[str]) -> None:
+        """Find out which of these runs belong to the inventory's other clusters. Runs with a fence are known already."""
+        self._note_neighbours({run for run in runs if not self.is_holding(run) and not self.standing(run).hosts})
+
     def is_neighbours(self, run: str) -> bool:
-        """Return whether a fence belongs to another cluster of the inventory."""
+        """Return whether a run with a fence, or one given to :meth:`note_neighbours`, belongs to another cluster."""
         return run in self._neighbours
 
     def is_unfinished(self, run: str) -> bool:
@@ -110,9 +118,13 @@ class Blockers:
             return self.typed("startup")
         down = next((member for member in self.survey.members if member.host == host and not serves(member)), None)
         if down and (etcd_fenced or (self.has_quorum and host in self.standing(run).hosts)):
-            tools = self.world.programs.folder if self.world.programs else ""
-            return self.typed(*advice.way_back(self.survey, self.verdict, down.name, tools))
+            return self.way_back(down.name)
         return self.typed("fence", "--lift", *([] if self.standing(run).agreed else ["--run", run]))
+
+    def way_back(self, member: str) -> str:
+        """Return the command that brings back a member that does not serve."""
+        tools = self.world.programs.folder if self.world.programs else ""
+        return self.typed(*advice.way_back(self.survey, self.verdict, member, tools))
 
     def typed(self, *words: str) -> str:
         """Return a command line for these hosts."""
@@ -165,10 +177,10 @@ class Blockers:
                 paths=(held.path,),
             )
 
-    def _note_neighbours(self) -> None:
-        """Find out which fences belong to the inventory's other clusters, which share kubelet and the control plane."""
+    def _note_neighbours(self, runs: set[str]) -> None:
+        """The inventory's other clusters share kubelet, the control plane and their images with this one."""
         own = {fence.run for fence in self.fences if fence.of_etcd} | {held.run for held in self.locks}
-        foreign = {fence.run for fence in self.fences} - own
+        foreign = runs - own
         reached = {host.name for host in self.survey.hosts if not host.unreachable}
         connections = self.world.connections
         for name, inventory in neighbours(self.world.inventory).items() if foreign else ():

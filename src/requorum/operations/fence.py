@@ -4,6 +4,7 @@ import contextlib
 import shlex
 import time
 from collections.abc import Callable, Sequence
+from dataclasses import replace
 from functools import partial
 from pathlib import Path
 
@@ -31,6 +32,14 @@ from requorum.verdict.words import who_leads
 Target = MemberEvidence | HostEvidence
 
 
+class _EtcdKeptError(Exception):
+    """A lift has ``released`` what it may on a host, but etcd stays fenced: ``run`` ended without it."""
+
+    def __init__(self, run: str, released: Sequence[str]) -> None:
+        super().__init__(run)
+        self.run, self.released = run, tuple(released)
+
+
 def fence(world: World, operator: Operator, *, powered_off: Sequence[str] = ()) -> Fences:
     """Stop etcd and what writes to it on every host, and keep it from starting, after a reboot too; proven by trying. What
     goes wrong on one host stops no other: see its row."""
@@ -44,24 +53,36 @@ def fence(world: World, operator: Operator, *, powered_off: Sequence[str] = ()) 
     return Fences(lifted=False, hosts=tuple(rows))
 
 
-def lift(world: World, *, powered_off: Sequence[str] = (), run: str = "") -> Fences:
+def lift(world: World, *, powered_off: Sequence[str] = (), run: str = "", options: Sequence[str] = ()) -> Fences:
     """Take the fences of an earlier :func:`fence` away again, and start what ran before; one host after another, so that
     members that check each other as they start do not wait for each other. Also release a host that missed the end of a run.
 
     With ``run``, remove only what that run left, even if the members no longer know it. Refused while it is unfinished.
+    ``options`` name the hosts in the suggested commands.
     """
     survey = surveys.survey_hosts(world, (), powered_off, in_full=False)
+    blockers = Blockers(world, surveys.judged(survey), options)
     if run:
-        _gate_abandoned(Blockers(world, surveys.judged(survey)), run)
-        return Fences(lifted=True, hosts=tuple(_everywhere(world, _targets(survey), partial(_lift_run, survey, run))))
-    is_finished = leftovers.finished_in(survey, world.connections)
-    rows = _everywhere(world, _targets(survey), partial(_lift, _own(survey), is_finished), start.APART)
+        _gate_abandoned(blockers, run)
+        rows = _everywhere(world, _targets(survey), partial(_lift_run, survey, run))
+    else:
+        is_finished = leftovers.finished_in(survey, world.connections)
+        rows = _everywhere(world, _targets(survey), partial(_lift, _manual(blockers), is_finished), start.APART)
+    members = {member.host: member.name for member in survey.members}
+    rows = [replace(row, command=blockers.way_back(members[row.host])) if row.kept_by else row for row in rows]
     return Fences(lifted=True, hosts=tuple(rows))
+
+
+def _manual(blockers: Blockers) -> tuple[str, ...]:
+    """Return the manual fences to lift. If no member has one, an earlier lift ended halfway: then all but other clusters'."""
+    manual = {fence.run for fence in blockers.fences if fence.run.startswith(BY_HAND)}
+    return _own(blockers.survey) or tuple(run for run in manual if not blockers.is_neighbours(run))
 
 
 def _gate_abandoned(blockers: Blockers, run: str) -> None:
     if not journal.is_run_name(run):
         raise UsageError(f"{run!r} is not the name of a run", hint="requorum status lists them")
+    blockers.note_neighbours([run])
     if blockers.is_unfinished(run) or blockers.is_neighbours(run) or run.startswith(BY_HAND):
         command = blockers.releasing(run, "")
         raise Refused(
@@ -108,6 +129,10 @@ def _everywhere(
         name = target.host if isinstance(target, MemberEvidence) else target.name
         try:
             return FenceRow(host=name, ok=True, what=act(world.connections[name], target))
+        except _EtcdKeptError as kept:
+            done = f"released {', '.join(kept.released)}; " if kept.released else ""
+            what = f"{done}etcd stays fenced, because run {kept.run} ended without it"
+            return FenceRow(host=name, ok=False, what=what, kept_by=kept.run, released=kept.released)
         except Unreachable as err:
             return FenceRow(host=name, ok=False, what=f"unreachable: {err.message}")
         except Locked as err:
@@ -165,20 +190,16 @@ def _release_leftovers(is_finished: leftovers.IsFinished, connection: Connection
         connection.call(files.remove_made, Path(target.place.work, "lock.json"))
         released.append("the lock")
     if fenced:
-        raise RequorumError(
-            (f"released {', '.join(released)}; " if released else "")
-            + f"etcd stays fenced, because run {target.deployment.fenced_by} finished without it: "
-            f"requorum member replace {shlex.quote(target.name)}"
-        )
+        raise _EtcdKeptError(target.deployment.fenced_by, released)
     return released
 
 
 def _lift(names: Sequence[str], is_finished: leftovers.IsFinished, connection: Connection, target: Target) -> str:
-    """Lift the fences of these names; where no member has any left, an earlier try ended halfway: then all that are by hand."""
+    """Lift the fences of these names."""
     notes = _release_leftovers(is_finished, connection, target)
 
     def lifted(fences: Sequence[str]) -> list[str]:
-        return [fence for fence in fences if fence in names or (not names and fence.startswith(BY_HAND))]
+        return [fence for fence in fences if fence in names]
 
     # Looked at first: to put a static pod back takes kubelet's fence away as well, and kubelet is to be started all the same.
     services = gather.services_of(connection) if _on_systemd(target) else ()

@@ -10,6 +10,7 @@ from pathlib import Path
 import anyio
 
 from requorum.deployments import kinds
+from requorum.deployments.values import BY_HAND
 from requorum.errors import Locked, Refused, RequorumError, UsageError
 from requorum.hosts import files
 from requorum.hosts.everywhere import at_once
@@ -224,7 +225,19 @@ def _report(context: Context, first: int, undone: int, left: dict[str, str]) -> 
         bring_back=f"requorum rollback {context.plan.run} --undo" if counted.writes else "",
         running=tuple(member.name for member, runs in zip(members, running, strict=True) if runs),
         stopped=tuple(member.name for member, runs in zip(members, running, strict=True) if runs is False),
+        fenced_by_hand=tuple(member.name for member in members if _has_manual_fence(context, member)),
     )
+
+
+def _has_manual_fence(context: Context, member: PlanMember) -> bool:
+    """Return whether a member has the fence that ``requorum fence`` had set before the run."""
+    before = member.deployment.fenced_by
+    if not before.startswith(BY_HAND):
+        return False
+    try:
+        return kinds.of(member.deployment).fenced_by(context.host(member), member.deployment) == before
+    except holdings.UNREADABLE:
+        return False
 
 
 def _is_running(context: Context, member: PlanMember) -> bool | None:

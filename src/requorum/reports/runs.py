@@ -74,7 +74,8 @@ class Rollback:
     ``removed`` names a member whose removal had begun, which nothing undoes. ``set_aside`` is where the data that was in service
     is now. ``bring_back`` is the command that recovers from it, or empty if it holds no writes. If ``writes_exact`` is false,
     ``set_aside_writes`` is an estimate, and 0 means unknown. ``running`` and ``stopped`` are the members with and without an etcd
-    process at the end; nothing checks their health.
+    process at the end; nothing checks their health. ``fenced_by_hand`` are the members that have the fence again which
+    ``requorum fence`` had set before the run.
     """
 
     schema: str = "requorum/Rollback/v1"
@@ -88,6 +89,7 @@ class Rollback:
     bring_back: str = ""
     running: tuple[str, ...] = ()
     stopped: tuple[str, ...] = ()
+    fenced_by_hand: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -134,7 +136,8 @@ class Cleaned:
     """A run that was cleaned up. ``rolled_back``: the data that it had restored was deleted, not the old data.
 
     ``kept`` is what neither etcd nor requorum made, as HOST: PATH. Nothing was deleted on the hosts in ``left``. ``newer`` is
-    deleted data that the cluster may lack.
+    deleted data that the cluster may lack. ``only_on`` are the hosts that had missed an earlier cleanup of the run, if only their
+    files were left.
     """
 
     schema: str = "requorum/Cleaned/v1"
@@ -143,6 +146,7 @@ class Cleaned:
     kept: tuple[str, ...]
     left: tuple[str, ...] = ()
     newer: NewerData | None = None
+    only_on: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -220,11 +224,18 @@ class Runs:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class FenceRow:
-    """What became of one host."""
+    """What became of one host.
+
+    If a lift had to keep etcd fenced, ``ok`` is false, ``kept_by`` is the run whose fence that is, ``released`` is what the
+    lift removed all the same, and ``command`` brings the member back.
+    """
 
     host: str
     ok: bool
     what: str
+    kept_by: str = ""
+    released: tuple[str, ...] = ()
+    command: str = ""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
