@@ -37,7 +37,10 @@ def runs(known: Runs, *, whole: bool, again: Sequence[str] = ()) -> None:
 def cleaned(report: Cleaned, again: Sequence[str]) -> None:
     """Print what the cleanup of one run deleted, and what it left."""
     what = "the data that it had restored" if report.rolled_back else "the old data"
-    screen.say(f"run {report.run} is cleaned up: {what} and its snapshots are removed")
+    if report.only_on:
+        screen.say(f"run {report.run} is cleaned up: its remaining files on {', '.join(report.only_on)} are removed")
+    else:
+        screen.say(f"run {report.run} is cleaned up: {what} and its snapshots are removed")
     if report.newer is not None:
         screen.say(f"this included data that the cluster may lack: {report.newer.why}")
         screen.say(*(f"  {place}" for place in report.newer.locations))

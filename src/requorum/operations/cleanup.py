@@ -1,5 +1,9 @@
-"""Delete what runs have kept: one run's, or that of every run of a cluster. This is the only code that deletes old data."""
+"""Delete what runs have kept: one run's, or that of every run of a cluster.
 
+Only this module and :mod:`requorum.operations.cleanup_remains` delete old data.
+"""
+
+import contextlib
 import datetime
 import shlex
 from collections.abc import Sequence
@@ -10,8 +14,10 @@ from requorum.deployments import kinds
 from requorum.deployments.runnames import is_power_run
 from requorum.errors import Refused, RequorumError, Unreachable, UsageError
 from requorum.hosts import files, setaside
-from requorum.operations import hosts, records, recover, run_hosts
+from requorum.operations import cleanup_remains, hosts, records, recover, run_hosts
 from requorum.operations import survey as surveys
+from requorum.operations.blockers import age
+from requorum.operations.cleanup_remains import NOT_REMOVED, Remains
 from requorum.operations.hosts import Where, World
 from requorum.operations.operator import Operator
 from requorum.procedures import make
@@ -29,7 +35,6 @@ from requorum.survey import gather
 from requorum.survey.evidence import Place, Survey
 
 FLAG = "--delete-newer-data"
-NOT_REMOVED = "nothing was removed"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -68,7 +73,58 @@ def clean_up(
     ``take_over``: the process that left the lock of a superseded, unfinished run is certainly gone.
     """
     options = _Options(without=without, delete_newer_data=delete_newer_data, take_over=take_over)
-    with recover.opened(run, at, without) as journal:
+    try:
+        return _clean_up_known(run, at, operator, options)
+    except (Refused, UsageError) as err:
+        if journals.known_here(run):
+            may_have_remains = err.code == "run-unfinished"  # another machine may have finished it
+        else:
+            may_have_remains = run_hosts.has_inventory(at) or records.closed_plan(run) is not None
+        if not may_have_remains:
+            raise
+        if cleaned := _clean_up_remains(run, at, operator, options):
+            return cleaned
+        raise
+
+
+def _clean_up_remains(run: str, at: Where, operator: Operator, options: _Options) -> Cleaned | None:
+    """Clean up on hosts that missed an earlier cleanup of the run. Return None if there are none."""
+    known = journals.known_here(run)
+    plan = journals.load_plan(run) if known else records.closed_plan(run)
+    with run_hosts.world_of(plan, at, options.without) if plan else hosts.opened(at, options.without) as world:
+        remains = None
+        with contextlib.suppress(Unreachable):
+            remains = cleanup_remains.find(run, world, options.without)
+        if remains is None or (known and remains.blockers.is_holding(run)):
+            return None  # this machine can still resume that run, or roll it back
+        _gate_remains(remains, options)
+        also = (plan.cluster,) if plan else ()
+        operator.gate("\n".join(_announcement_of_remains(remains)), remains.cluster, also=also)
+        return cleanup_remains.delete(remains if operator.yes else _remains_again(remains, options))
+
+
+def _gate_remains(remains: Remains, options: _Options) -> Remains:
+    cleanup_remains.gate(remains)
+    if remains.newer is not None and not options.delete_newer_data:
+        raise Refused(
+            f"run {remains.run} keeps data that the cluster may lack, in {_where(remains.newer)}: {remains.newer.why}",
+            code="newer-data",
+            changed=NOT_REMOVED,
+            hint=f"to delete it anyway: {_command(remains.run, options.without)} {FLAG}",
+        )
+    return remains
+
+
+def _remains_again(before: Remains, options: _Options) -> Remains:
+    """Repeat the gates after a question."""
+    now = cleanup_remains.find(before.run, before.blockers.world, options.without)
+    if now is None or now.hosts != before.hosts or (now.newer is not None and before.newer is None):
+        raise _changed_since(before.run)
+    return _gate_remains(now, options)
+
+
+def _clean_up_known(run: str, at: Where, operator: Operator, options: _Options) -> Cleaned:
+    with recover.opened(run, at, options.without) as journal:
         context = run_hosts.context_of(journal, at)
         current = holdings.current(context, verify=True)
         approved = _approve(context, current, options)
@@ -99,9 +155,15 @@ def clean_up_all(
         gone = _hosts_named(world, local, without)
         judged = surveys.judged(surveys.survey_hosts(world, (), gone, in_full=False))
         name, absent = judged.verdict.cluster, hosts.absent(world.connections, gone)
-        approved, skipped, too_new = [], [], []
+        approved, remains, skipped, too_new = [], [], [], []
         for run in _runs_of(world, judged.survey, local, absent):
             try:
+                if not journals.known_here(run) and (found := cleanup_remains.in_survey(run, world, judged, gone)):
+                    if older_than and (age(run) or 0) < older_than:
+                        too_new.append(run)
+                    else:
+                        remains.append(_gate_remains(found, options))
+                    continue
                 journal = _open(run, world, absent)
                 if older_than and _age(journal) < older_than:
                     too_new.append(run)
@@ -112,8 +174,13 @@ def clean_up_all(
             except (RequorumError, OSError) as err:
                 skipped.append(NotCleaned(run=run, refusal=Refusal.of(err)))
         cleaned = []
-        if approved:
-            operator.gate(_announcement_of_all(name, approved, skipped), name)
+        if approved or remains:
+            operator.gate(_announcement_of_all(name, approved, remains, skipped), name)
+        for found in remains:  # first: the journals of later runs may be what proves that this data is not newer
+            try:
+                cleaned.append(cleanup_remains.delete(found if operator.yes else _remains_again(found, options)))
+            except (RequorumError, OSError) as err:
+                skipped.append(NotCleaned(run=found.run, refusal=Refusal.of(err)))
         for each in approved:
             try:
                 own = replace(options, without=each.without)
@@ -209,13 +276,17 @@ def _approve_again(approved: _Approved, options: _Options) -> _Approved:
     context = replace(approved.context, journal=journals.load(before.plan.run, before.connections, before.absent))
     now = _approve(context, _current(context), options)
     if context.journal.state != before.state or (now.newer is not None and approved.newer is None):
-        raise Refused(
-            f"run {before.plan.run} or its cluster has changed since the question was asked",
-            code="not-confirmed",
-            changed=NOT_REMOVED,
-            hint="rerun this command",
-        )
+        raise _changed_since(before.plan.run)
     return now
+
+
+def _changed_since(run: str) -> Refused:
+    return Refused(
+        f"run {run} or its cluster has changed since the question was asked",
+        code="not-confirmed",
+        changed=NOT_REMOVED,
+        hint="rerun this command",
+    )
 
 
 def _gate_state(
@@ -331,15 +402,26 @@ def _announcement(approved: _Approved) -> list[str]:
     plan = approved.context.plan
     what = "the data that it had restored" if approved.rolled_back else "the old data"
     what = "its directories on the hosts" if plan.switches else what
-    lines = [f"Run {plan.run}: this permanently deletes {what} and the run's snapshots."]
-    if approved.newer is not None:
-        lines.append(f"  The cluster may lack some of it: {approved.newer.why}.")
-        lines += [f"    {place}" for place in approved.newer.locations]
-    return lines
+    return [f"Run {plan.run}: this permanently deletes {what} and the run's snapshots.", *_may_lack(approved.newer)]
 
 
-def _announcement_of_all(cluster: str, approved: Sequence[_Approved], skipped: Sequence[NotCleaned]) -> str:
-    lines = [f"Cleaning up {len(approved)} of {len(approved) + len(skipped)} selected runs of {cluster}."]
+def _announcement_of_remains(remains: Remains) -> list[str]:
+    text = f"Run {remains.run}: this permanently deletes its remaining files on {', '.join(remains.hosts)}."
+    return [text, *_may_lack(remains.newer)]
+
+
+def _may_lack(found: NewerData | None) -> list[str]:
+    if found is None:
+        return []
+    return [f"  The cluster may lack some of it: {found.why}.", *(f"    {place}" for place in found.locations)]
+
+
+def _announcement_of_all(
+    cluster: str, approved: Sequence[_Approved], remains: Sequence[Remains], skipped: Sequence[NotCleaned]
+) -> str:
+    count = len(approved) + len(remains)
+    lines = [f"Cleaning up {count} of {count + len(skipped)} selected runs of {cluster}."]
+    lines += [line for each in remains for line in _announcement_of_remains(each)]
     lines += [line for each in approved for line in _announcement(each)]
     lines += [f"Run {each.run} stays: {each.refusal.message}" for each in skipped]
     return "\n".join(lines)

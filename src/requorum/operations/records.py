@@ -3,17 +3,22 @@
 import datetime
 import itertools
 import os
+from collections.abc import Mapping
 from dataclasses import replace
 
 import msgspec
 
 from requorum import decoding
+from requorum.errors import UsageError
 from requorum.hosts import files
+from requorum.hosts.connection import Connections
+from requorum.procedures.values import Plan
 from requorum.reports.runs import RunRow
 from requorum.run import hook_journal, rollback
 from requorum.run import journal as journals
 from requorum.run.journal import Journal
 from requorum.state import state_folder
+from requorum.survey import codec
 from requorum.verdict.values import Loss
 from requorum.verdict.words import loss_text
 
@@ -83,6 +88,28 @@ def close(journal: Journal) -> None:
     files.make_dir(folder)
     places = (folder / (f"{row.run}.{number}" if number else row.run) for number in itertools.count())
     files.rename_durably(journal.folder, next(place for place in places if not place.exists()))
+
+
+def closed_plan(run: str) -> Plan | None:
+    """Return the plan of a run that was cleaned up from this machine, if it can be read."""
+    path = state_folder() / "records" / run / "plan.json"
+    try:
+        return codec.decode(files.read_file(path), Plan) if journals.is_run_name(run) else None
+    except (OSError, UsageError):
+        return None
+
+
+def finished_journal(run: str, connections: Connections, absent: Mapping[str, str]) -> Journal | None:
+    """Return the journal of a run that was cleaned up from this machine, if it had finished and is about these hosts."""
+    plan, folder = closed_plan(run), state_folder() / "records" / run
+    if plan is None or not {member.host for member in plan.members} <= set(connections.names()):
+        return None
+    journal = journals.of_plan(plan, connections, absent, folder)
+    if journal.state != journals.FINISHED:
+        return None
+    # A host that missed the end must not be what says that the run has finished.
+    alone = journals.of_plan(plan, None, dict.fromkeys(connections.names(), "not asked"), folder)
+    return journal if alone.state == journals.FINISHED else None
 
 
 def closed() -> tuple[list[RunRow], list[str]]:

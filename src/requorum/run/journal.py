@@ -291,9 +291,17 @@ def load(run: str, connections: Connections | None = None, absent: Mapping[str, 
     return of_plan(load_plan(run), connections, absent)
 
 
-def of_plan(plan: Plan, connections: Connections | None = None, absent: Mapping[str, str] | None = None) -> Journal:
-    """Read a run's journal as :func:`load` does. The run need not be known on this machine."""
-    run, folder = plan.run, state_folder() / "runs" / plan.run
+def of_plan(
+    plan: Plan,
+    connections: Connections | None = None,
+    absent: Mapping[str, str] | None = None,
+    folder: Path | None = None,
+) -> Journal:
+    """Read a run's journal as :func:`load` does. The run need not be known on this machine.
+
+    ``folder`` has this machine's part of the journal, if that is not among the open runs.
+    """
+    run, folder = plan.run, folder or state_folder() / "runs" / plan.run
     journal = Journal(folder=folder, plan=plan, connections=connections, absent=dict(absent or {}))
     kept: dict[str, list[Line]] = {}
     for member in journal.plan.members:
