@@ -40,6 +40,10 @@ def states(report):
     return [hook["state"] for hook in report["hooks"]]
 
 
+def hooks_in_status(requorum, cluster):
+    return [item for item in requorum.json("status", "-i", cluster.inventory)["items"] if item["kind"] == "hook"]
+
+
 def elsewhere(requorum, tmp_path):
     (tmp_path / "elsewhere").mkdir()
     return replace(requorum, state=tmp_path / "elsewhere")
@@ -81,8 +85,11 @@ def test_a_failed_hook_stops_the_list_and_can_be_rerun(requorum, one, tmp_path):
     (output,) = [path for path in kept if SECRET.encode() in path.read_bytes()]
     assert (str(output), output.stat().st_mode & 0o777) == (report["hooks"][1]["output_file"], 0o600)
 
+    (item,) = hooks_in_status(requorum, one)
+    assert (item["command"], item["what"].split(": ")[1]) == (f"requorum hooks {run} -i {one.inventory}", "b, c")
     (one.root / "fixed").touch()
     assert states(requorum.json("hooks", run)) == ["succeeded-earlier", "succeeded", "succeeded"]
+    assert hooks_in_status(requorum, one) == []
     assert ran(one) == ["a", "b", "b", "c"]
     requorum("evidence", run, "--save", tmp_path / "evidence.tar.gz", code=0)
     with tarfile.open(tmp_path / "evidence.tar.gz") as packed:

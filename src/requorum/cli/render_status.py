@@ -6,7 +6,7 @@ from requorum.cli import render, screen
 from requorum.reports.status import Item, Status
 from requorum.verdict.brief import duration
 
-_STYLES = {"unfinished-run": "bold red", "fence": "bold red", "lock": "yellow"}
+_STYLES = {"unfinished-run": "bold red", "fence": "bold red", "lock": "yellow", "hook": "yellow"}
 
 
 def status(report: Status, *, wide: bool) -> None:

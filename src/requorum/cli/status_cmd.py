@@ -19,9 +19,10 @@ if TYPE_CHECKING:
 @options.powered_off
 @options.output("name")
 def status(where: Where, powered_off: tuple[str, ...], output: str) -> int:
-    """List unfinished runs, fences, locks, image pins, set-aside data and snapshots, each with the command that clears it.
+    """List unfinished runs, fences, locks, failed hooks, image pins and kept data, each with the command that clears it.
 
-    It reads the hosts, so it works from any machine. Changes nothing. Exits with 3 if a host could not be read.
+    It reads the hosts, so it works from any machine; hooks are known only where they ran. Changes nothing.
+    Exits with 3 if a host could not be read.
     """
     from requorum.cli import render, render_status
     from requorum.operations import hosts

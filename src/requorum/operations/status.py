@@ -1,13 +1,14 @@
 """List everything that requorum has left on the hosts, and the command that clears each item. Changes nothing."""
 
+import contextlib
 import shlex
 import time
 import typing
-from collections.abc import Iterator, Sequence
+from collections.abc import Collection, Iterator, Sequence
 from dataclasses import dataclass, field
 
 from requorum.deployments.values import BY_HAND
-from requorum.errors import RequorumError
+from requorum.errors import RequorumError, UsageError
 from requorum.hosts import setaside
 from requorum.hosts.everywhere import at_once
 from requorum.operations import survey as surveys
@@ -15,7 +16,9 @@ from requorum.operations.blockers import Blockers, age
 from requorum.operations.hosts import World
 from requorum.reports.runs import PartLeft
 from requorum.reports.status import Item, ItemKind, Status
-from requorum.run import traces
+from requorum.run import hook_journal, order, traces
+from requorum.run import journal as journals
+from requorum.run.journal import Journal
 from requorum.run.traces import Entry
 from requorum.survey.evidence import HostEvidence, Unknown
 from requorum.verdict import rolled_back
@@ -39,23 +42,28 @@ class _Found:
 
 
 def status(world: World, *, powered_off: Sequence[str] = (), options: Sequence[str] = ()) -> Status:
-    """Read the hosts; nothing is taken from this machine's state directory. ``options`` name the hosts in the commands.
+    """Read the hosts. ``options`` name them in the commands. Only hooks are read from this machine's state directory.
 
     Raises Unreachable if no host answers.
     """
     judged = surveys.judged(surveys.survey_hosts(world, (), powered_off, in_full=False))
     blockers = Blockers(world, judged, options)
     found = at_once(lambda host: _read(blockers, host), judged.survey.hosts)
+    blockers.note_neighbours({run for on_host in found for run in on_host.pins})
     items = blockers.items()
+    items += _hooks(blockers, {run for on_host in found for run in on_host.entries})
     listed = {item.run for item in items if item.kind == "unfinished-run"}
     runs = sorted({run for on_host in found for run in on_host.entries} - listed)
     items += [blockers.unfinished(run) for run in runs if blockers.is_unfinished(run)]
     for on_host in found:
         items += [*_pins(blockers, on_host), *_files(blockers, on_host)]
     kinds = typing.get_args(ItemKind)
+    by_run = kinds.index("set-aside")
     return Status(
         cluster=judged.verdict.cluster,
-        items=tuple(sorted(items, key=lambda item: (min(kinds.index(item.kind), 4), item.run, kinds.index(item.kind)))),
+        items=tuple(
+            sorted(items, key=lambda item: (min(kinds.index(item.kind), by_run), item.run, kinds.index(item.kind)))
+        ),
         unreachable=tuple(PartLeft(host=on_host.host, why=why) for on_host in found for why in on_host.faults),
     )
 
@@ -83,19 +91,48 @@ def _read(blockers: Blockers, host: HostEvidence) -> _Found:
     return found
 
 
+def _hooks(blockers: Blockers, runs: Collection[str]) -> Iterator[Item]:
+    """List the hooks that are left of the latest run with hooks: each recovery or startup runs the whole list again."""
+    declared = [hook.name for hook in blockers.world.inventory.after_recovery.hooks]
+    ended_here: dict[str, Journal] = {}
+    for run in runs if declared else ():
+        with contextlib.suppress(UsageError):  # not a run of this machine
+            journal = journals.load(run)
+            if hook_journal.due(journal) and blockers.standing(run).state == journals.FINISHED:
+                ended_here[run] = journal
+    for plan in order.newest_first([journal.plan for journal in ended_here.values()])[:1]:
+        journal = ended_here[plan.run]
+        left = [name for name in declared if name in hook_journal.left(journal)]
+        if left and not journal.successor and not blockers.standing(plan.run).forgotten:
+            yield Item(
+                kind="hook",
+                host="",
+                run=plan.run,
+                what=f"has after-recovery hooks that have not succeeded from this machine: {', '.join(left)}",
+                age_seconds=age(plan.run),
+                command=blockers.typed("hooks", plan.run),
+            )
+
+
+def _unpinning(blockers: Blockers, run: str, host: str) -> str:
+    """Return the command that removes a run's pins from a host, or the one that must come first."""
+    if blockers.is_neighbours(run):
+        return blockers.releasing(run, host)
+    if blockers.standing(run).forgotten and not blockers.is_live(run):
+        return _unfencing(blockers, run, host) or blockers.typed("fence", "--lift", "--run", run)
+    return _unfencing(blockers, run, host) or _cleaning(blockers, run, host, [])
+
+
 def _pins(blockers: Blockers, found: _Found) -> Iterator[Item]:
     for run, images in found.pins.items():
-        abandoned = blockers.standing(run).forgotten and not blockers.is_live(run)
-        command = _unfencing(blockers, run, found.host) or (
-            blockers.typed("fence", "--lift", "--run", run) if abandoned else _cleaning(blockers, run, [])
-        )
+        owner = f" of {blockers.origin(run)}" if blockers.is_neighbours(run) else ""
         yield Item(
             kind="image-pin",
             host=found.host,
             run=run,
-            what=f"{len(images)} pinned image{'s' * (len(images) != 1)}",
+            what=f"{len(images)} pinned image{'s' * (len(images) != 1)}{owner}",
             age_seconds=age(run),
-            command=command,
+            command=_unpinning(blockers, run, found.host),
             live=blockers.is_live(run),
             paths=images,
         )
@@ -125,7 +162,8 @@ def _files(blockers: Blockers, found: _Found) -> Iterator[Item]:
                 what=what + ("; most members do not know this run, so check that you do not need it" * forgotten),
                 age_seconds=age(run) if run else max(int(time.time()) - group[0].modified, 0),
                 size=sum(entry.size for entry in group),
-                command=_unfencing(blockers, run, found.host) or _cleaning(blockers, run, whole if run else paths),
+                command=_unfencing(blockers, run, found.host)
+                or _cleaning(blockers, run, found.host, whole if run else paths),
                 live=blockers.is_live(run),
                 paths=tuple(paths),
             )
@@ -148,7 +186,7 @@ def _classify(entry: Entry) -> tuple[ItemKind, str]:
     return "run-files", "plan, journal and working files"
 
 
-def _cleaning(blockers: Blockers, run: str, paths: Sequence[str]) -> str:
+def _cleaning(blockers: Blockers, run: str, host: str, paths: Sequence[str]) -> str:
     """Return the command that deletes a run's files, or the one that must come first."""
     if blockers.is_unfinished(run) or blockers.is_live(run):
         return blockers.finishing(run)
@@ -159,4 +197,6 @@ def _cleaning(blockers: Blockers, run: str, paths: Sequence[str]) -> str:
     if not blockers.has_quorum or any(held.run == run for held in blockers.locks if run):
         # These files may be the only copy of the data, and they show whose lock that is.
         return blockers.typed("check") if blockers.has_quorum else blockers.typed("survey", "--verify")
-    return shlex.join(["rm", "-r", *paths])
+    if run and host in blockers.standing(run).hosts:
+        return blockers.typed("cleanup", run)  # this host missed the run's cleanup
+    return shlex.join(["rm", "-r", *paths])  # no run's, or files that a cleanup kept because requorum did not make them

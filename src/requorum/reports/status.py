@@ -5,12 +5,12 @@ from typing import Literal
 
 from requorum.reports.runs import PartLeft
 
-ItemKind = Literal["unfinished-run", "fence", "lock", "image-pin", "set-aside", "snapshot", "run-files"]
+ItemKind = Literal["unfinished-run", "fence", "lock", "hook", "image-pin", "set-aside", "snapshot", "run-files"]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Item:
-    """One thing that was left. ``host`` is empty for an unfinished run, and ``run`` for a file that belongs to no run.
+    """One thing that was left. ``host`` is empty for an unfinished run and for hooks, and ``run`` for a file of no run.
 
     ``live``: the run is still at work, so there is nothing to clear. ``command`` clears the item; it is a command of requorum's,
     or one to run as root on ``host``. ``age_seconds`` counts from the start of the run, and ``size`` is in bytes; each is None

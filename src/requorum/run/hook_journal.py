@@ -6,11 +6,13 @@ name and a digest of its command, never the command or its output.
 
 import contextlib
 import json
+from collections.abc import Iterator
 from pathlib import Path
+from typing import Any
 
 from requorum.hosts import files
 from requorum.inventory.hooks import Hook
-from requorum.run.journal import Journal
+from requorum.run.journal import FINISHED, Journal
 from requorum.state import key_of
 
 BEGIN, END = "hook begin", "hook end"
@@ -38,18 +40,42 @@ def pending(journal: Journal) -> tuple[str, ...]:
     return tuple(hook.name for hook in journal.plan.hooks if hook.name not in succeeded)
 
 
+def due(journal: Journal) -> set[str]:
+    """Return the hooks that this machine has tried, and those of the plan if it finished the run or tried any.
+
+    Of a run that another machine finished, this one cannot tell whether its hooks ran.
+    """
+    lines = list(_lines(journal))
+    tried = {str(line.get("hook")) for line in lines if line.get("event") == BEGIN}
+    if tried or any(line.get("event") == FINISHED for line in lines):
+        return tried | {hook.name for hook in journal.plan.hooks}
+    return set()
+
+
+def left(journal: Journal) -> set[str]:
+    """Return the hooks that are :func:`due` and have not succeeded."""
+    return due(journal) - set(_successes(journal))
+
+
 def _successes(journal: Journal) -> dict[str, str]:
     """Return the digest of each hook whose last attempt succeeded, by name."""
     digests: dict[str, str] = {}
+    for line in _lines(journal):
+        with contextlib.suppress(LookupError, TypeError):
+            if line["event"] == BEGIN:
+                digests.pop(line["hook"], None)
+            elif line["event"] == END and line["state"] == SUCCEEDED:
+                digests[line["hook"]] = line["digest"]
+    return digests
+
+
+def _lines(journal: Journal) -> Iterator[dict[str, Any]]:
+    """Yield the readable lines that this machine wrote."""
     with contextlib.suppress(OSError):
         for raw in files.read_file(journal.path).splitlines():
-            with contextlib.suppress(ValueError, LookupError, TypeError):
-                line = json.loads(raw)
-                if line["event"] == BEGIN:
-                    digests.pop(line["hook"], None)
-                elif line["event"] == END and line["state"] == SUCCEEDED:
-                    digests[line["hook"]] = line["digest"]
-    return digests
+            with contextlib.suppress(ValueError):
+                if isinstance(line := json.loads(raw), dict):
+                    yield line
 
 
 def _digest(hook: Hook) -> str:
