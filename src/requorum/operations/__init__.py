@@ -19,6 +19,7 @@ MODULES = (
     "blockers",
     "check",
     "cleanup",
+    "cleanup_remains",
     "evidence",
     "fence",
     "harden",
