@@ -1,5 +1,6 @@
 """What a rollback announces, what it counts, and how it is undone."""
 
+import json
 import shlex
 import shutil
 from pathlib import Path
@@ -65,9 +66,14 @@ def test_a_rollback_is_announced_counted_and_undone(requorum, one):
     assert f"{len(keys)} writes" in loss
     assert all("--undo" in item["command"] for item in requorum.json("status", "-i", one.inventory)["items"])
 
-    assert "set-aside-data-incomplete" not in warning_codes(bring_back(requorum, one, report))
+    undone = bring_back(requorum, one, report)
+    assert "set-aside-data-incomplete" not in warning_codes(undone)
+    assert undone["rolled_back_writes"] == []
+    assert json.loads((requorum.state / "runs" / undone["run"] / "plan.json").read_text())["danger_findings"] == []
     assert "writes-rolled-back" not in finding_codes(requorum.json("survey", "-i", one.inventory))
     assert history.served(one) == keys
+    requorum("cleanup", undone["run"], *run.yes, "--delete-newer-data", code=0)
+    assert "writes-rolled-back" not in finding_codes(requorum.json("survey", "-i", one.inventory))
     requorum("cleanup", run.name, *run.yes, code=0)
 
 
@@ -122,9 +128,36 @@ def test_an_undo_says_what_it_cannot_bring_back(requorum, one):
     leave_in_wal_only(one, "wal", 5)
     report = requorum.json("rollback", run.name, *run.yes, "--discard-writes", 8)
     shutil.rmtree(Path(report["set_aside"][0]["path"], "member", "wal"))
-    assert "set-aside-data-incomplete" in warning_codes(bring_back(requorum, one, report))
+    undone = bring_back(requorum, one, report)
+    assert "set-aside-data-incomplete" in warning_codes(undone)
+    assert undone["rolled_back_writes"] == [{"run": run.name, "writes": 5}]
     assert history.served(one) == applied
     requorum.fails("newer-data", "cleanup", run.name, *run.yes)
+
+
+@pytest.mark.slow
+def test_a_recovery_after_a_rollback_names_the_writes_that_it_lacks(requorum, one):
+    run = history.recover(requorum, one)
+    history.write(one, "newer", 3)
+    requorum("rollback", run.name, *run.yes, "--discard-writes", 3, code=0)
+    report = requorum.json("recover", "-i", one.inventory, *run.yes, code=(0, 3))
+    assert (report["predicted_lost_max"], report["rolled_back_writes"]) == (0, [{"run": run.name, "writes": 3}])
+    (row,) = [row for row in requorum.json("runs")["runs"] if row["run"] == report["run"]]
+    assert row["rolled_back_writes"] == report["rolled_back_writes"]
+
+
+@pytest.mark.slow
+def test_the_loss_of_an_older_backup_excludes_the_bump(requorum, one):
+    history.restore_backup(requorum, one)
+    keys = history.write(one, "after", 4)
+    history.stop(one)
+    sources = requorum.json("survey", "--verify", "-i", one.inventory, "--snapshot", one.saved)["verdict"]["sources"]
+    (backup,) = [source for source in sources if source["db"] == str(one.saved)]
+    assert backup["loss"]["at_most"] == len(keys)
+    again = requorum.json(
+        "recover", "-i", one.inventory, *history.confirmation(requorum, one), *history.from_backup(one), code=(0, 3)
+    )
+    assert again["proof"]["revision"] > max(source["revision"] for source in sources)
 
 
 @pytest.mark.slow

@@ -14,7 +14,7 @@ from requorum.reasons import Reason, add_warnings
 from requorum.run import runbook
 from requorum.survey.evidence import Survey
 from requorum.verdict.decide import decide
-from requorum.verdict.values import Finding, Loss, Source
+from requorum.verdict.values import Finding, Loss, RolledBackWrites, Source
 
 from .evidence import db, log, member, sound, survey
 
@@ -80,6 +80,11 @@ LESS: dict[str, tuple[Plan, Callable[[Plan], Plan], str]] = {
         REBUILD,
         lambda plan: replace(with_source(plan, loss=replace(NONE_LOST, at_most=-1)), loss_at_most=-1),
         "cannot be known",
+    ),
+    "rollback": (
+        START,
+        lambda plan: replace(plan, rolled_back_writes=(RolledBackWrites(run="r0", writes=3),)),
+        "run r0",
     ),
     "proof": (REBUILD, lambda plan: replace(plan, unproven="1 of 3 logs were read"), "the proof that nothing else"),
     "bump": (REBUILD, lambda plan: replace(plan, bump=1_000_000), "raised by 1000000"),

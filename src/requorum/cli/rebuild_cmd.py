@@ -62,7 +62,7 @@ def rebuild(
 def _print(done: Rebuilt) -> None:
     """What was seen, what was built of it, and what is not in it."""
     from requorum.cli import render, screen
-    from requorum.verdict.words import loss_text
+    from requorum.verdict.rolled_back import full_loss_text
 
     verdict = done.judged.verdict
     chosen = verdict.kind == "undecided" or done.report.source != verdict.source
@@ -71,7 +71,7 @@ def _print(done: Rebuilt) -> None:
     out.print(
         "",
         f"{built.path}: {render.size(built.size)}, revision {built.revision}, hash {built.hash}, sha256 {built.sha256}",
-        f"from {source.id}: {loss_text(source.loss)}",
+        f"from {source.id}: {full_loss_text(done.judged.survey, source)}",
         sep="\n",
         soft_wrap=True,
     )

@@ -14,9 +14,9 @@ from requorum.proof.prove import Proof
 from requorum.survey.evidence import DbEvidence, LiveEvidence, LogEvidence, MemberEvidence, Survey, Tail, Unknown
 from requorum.verdict.brief import Brief, brief
 from requorum.verdict.findings import not_seen
+from requorum.verdict.rolled_back import full_loss_text
 from requorum.verdict.rules import facts_of, why_of
 from requorum.verdict.values import Finding, Source, Verdict
-from requorum.verdict.words import loss_text
 
 BEST = 3
 """So many sources are shown where there is nothing to choose."""
@@ -90,7 +90,7 @@ def survey_and_verdict(
     if listed and repeats.is_news("sources", [(source.id, source.revision, source.loss) for source in verdict.sources]):
         out.print()
         shown = verdict.sources if explain or verdict.kind == "undecided" else verdict.sources[:BEST]
-        out.print(_sources(shown))
+        out.print(_sources(survey, shown))
         if len(shown) < len(verdict.sources):
             out.print(f"   and {len(verdict.sources) - len(shown)} more")
     if explain:
@@ -181,11 +181,11 @@ def _files(survey: Survey, member: MemberEvidence) -> str:
     return ", ".join(words) or "sound"
 
 
-def _sources(sources: Sequence[Source]) -> Table:
+def _sources(survey: Survey, sources: Sequence[Source]) -> Table:
     made = table("", "source", ">revision", "loss")
     for number, source in enumerate(sources, 1):
         about = "" if source.revision_exact else "<= "
-        made.add_row(str(number), source.id, f"{about}{source.revision}", loss_text(source.loss))
+        made.add_row(str(number), source.id, f"{about}{source.revision}", full_loss_text(survey, source))
     return made
 
 

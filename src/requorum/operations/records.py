@@ -19,6 +19,7 @@ from requorum.run import journal as journals
 from requorum.run.journal import Journal
 from requorum.state import state_folder
 from requorum.survey import codec
+from requorum.verdict import rolled_back
 from requorum.verdict.values import Loss
 from requorum.verdict.words import loss_text
 
@@ -45,8 +46,9 @@ def of(journal: Journal) -> RunRow:
         began=min(journal.reached.values(), default=plan.made),
         plan_sha256=files.sha256_of(journal.folder / "plan.json"),
         source=plan.source.id if plan.source else "",
-        loss="" if plan.switches else loss_text(loss),
+        loss="" if plan.switches else loss_text(loss) + rolled_back.exception(plan.rolled_back_writes),
         predicted_lost_max=plan.loss_at_most if plan.loss_at_most >= 0 else None,
+        rolled_back_writes=plan.rolled_back_writes,
         unproven=plan.unproven,
         seconds=_seconds(journal),
         set_aside_writes=journal.discarded if journal.undone else 0,

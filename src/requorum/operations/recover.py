@@ -347,6 +347,7 @@ def _report(journal: Journal, proof: Proof) -> Recovery:
         verdict=plan.kind,
         source=plan.source.id if plan.source else "",
         predicted_lost_max=plan.loss_at_most if plan.loss_at_most >= 0 else None,
+        rolled_back_writes=plan.rolled_back_writes,
         bump=plan.bump,
         removed=plan.lost,
         unproven=plan.unproven,

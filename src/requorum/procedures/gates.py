@@ -8,7 +8,7 @@ from requorum.procedures import ahead, names
 from requorum.reasons import Reason
 from requorum.survey.codes import HOLDS_NOTHING
 from requorum.survey.evidence import LiveEvidence, MemberEvidence, Survey, Unknown
-from requorum.verdict import around, clocks, hazards, values
+from requorum.verdict import around, clocks, hazards, rolled_back, values
 from requorum.verdict.findings import certificate_findings, not_seen
 from requorum.verdict.values import Source, Verdict
 from requorum.verdict.witnesses import majority
@@ -319,7 +319,7 @@ def chosen_against(verdict: Verdict, source: Source) -> tuple[Reason, ...]:
                 code="source-chosen-over-best",
                 subject=source.id,
                 text=f"you chose {source.id}, which comes to revision {source.revision}: {best.id} would come to revision "
-                f"{best.revision} ({loss_text(best.loss)})",
+                f"{best.revision} ({loss_text(best.loss)}{rolled_back.exception(verdict.rolled_back_writes)})",
             )
         )
     return tuple(out)

@@ -10,7 +10,7 @@ from dataclasses import dataclass, replace
 from requorum.procedures import make
 from requorum.procedures.values import MemberRole, Phase, Plan, PlanKind
 from requorum.reasons import Reason, merged, reasons_of, with_warnings
-from requorum.verdict.values import Finding, Source
+from requorum.verdict.values import Finding, RolledBackWrites, Source
 from requorum.warning_codes import WarningCode
 
 _NOT_SEEN_AGAIN: tuple[WarningCode, ...] = ("control-plane-not-stopped", "unspecified")
@@ -50,6 +50,7 @@ class Decision:
     named: bool
     weaker: tuple[str, ...] = ()
     witnesses: tuple[str, ...] = ()
+    rolled_back_writes: tuple[RolledBackWrites, ...] = ()
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -81,6 +82,7 @@ def decision(agreed: Plan, now: Plan, weaker: tuple[str, ...] = (), witnesses: t
         bump=now.bump,
         least_revision=now.least_revision,
         loss_at_most=now.loss_at_most,
+        rolled_back_writes=now.rolled_back_writes,
         unproven=now.unproven,
         first=now.first,
         roles=tuple(
@@ -125,6 +127,7 @@ def decided_on(agreed: Plan, decided: Decision) -> Plan:
         bump=decided.bump,
         least_revision=decided.least_revision,
         loss_at_most=decided.loss_at_most,
+        rolled_back_writes=decided.rolled_back_writes,
         unproven=decided.unproven,
         first=decided.first,
         dangers=decided.dangers,

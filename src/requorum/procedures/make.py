@@ -11,7 +11,7 @@ from requorum.procedures.values import Phase, Plan, PlanHost, PlanMember, Step, 
 from requorum.reasons import Reason, add_warnings, reasons_of, with_warnings
 from requorum.survey.around_values import Around
 from requorum.survey.evidence import Binaries, DbEvidence, MemberConfig, MemberEvidence, Place, Survey, Unknown
-from requorum.verdict import around, poweroff, values, versions
+from requorum.verdict import around, poweroff, rolled_back, values, versions
 from requorum.verdict.basis import start_loss
 from requorum.verdict.identity import identities, member_id
 from requorum.verdict.values import Source, Verdict
@@ -212,6 +212,7 @@ def _start_plan(
         first=verdict.start.first,
         least_revision=verdict.start.revision,
         loss_at_most=start_loss(verdict.basis).at_most,
+        rolled_back_writes=rolled_back.not_in(survey, None),
         unproven=unproven,
     )
     return with_phases(add_warnings(plan, *warnings), START)
@@ -313,6 +314,7 @@ def _rebuild_plan(
         bump=bump,
         least_revision=_least_revision(survey, source, bump),
         loss_at_most=source.loss.at_most,
+        rolled_back_writes=rolled_back.not_in(survey, source),
         unproven=unproven,
         proof=(*plan.proof, f"its revision is raised by {bump}, so that no client is given one twice")
         if bump

@@ -7,7 +7,7 @@ from typing import Literal
 from requorum.reasons import Reason
 from requorum.survey.evidence import HERE, Address, Binaries, ControlPod, Deployment, MemberConfig, Place, Service
 from requorum.survey.poweroff_values import PowerOff
-from requorum.verdict.values import Finding, Source
+from requorum.verdict.values import Finding, RolledBackWrites, Source
 
 StepKind = Literal[
     "lock",
@@ -196,6 +196,7 @@ class Plan:
     ``earlier_runs`` are the runs that the members kept when the plan was made.
 
     ``without_python`` are the hosts whose dbs and WALs a recovery copies to the operator's machine, to read them there.
+    ``rolled_back_writes`` stay out of service, in addition to ``loss_at_most``.
     """
 
     schema: Literal["requorum/Plan/v1"] = "requorum/Plan/v1"
@@ -236,6 +237,7 @@ class Plan:
     hooks: tuple[PlanHook, ...] = ()
     earlier_runs: tuple[str, ...] = ()
     without_python: tuple[str, ...] = ()
+    rolled_back_writes: tuple[RolledBackWrites, ...] = ()
 
     @property
     def switches(self) -> bool:

@@ -7,6 +7,7 @@ from collections import Counter
 
 from requorum.procedures.values import Plan
 from requorum.reasons import reasons_of
+from requorum.verdict.rolled_back import counted
 from requorum.verdict.values import Finding
 from requorum.verdict.words import loss_text
 from requorum.warning_codes import WarningCode
@@ -22,6 +23,7 @@ def weaker(agreed: Plan, now: Plan) -> tuple[str, ...]:
         *_kind(agreed, now),
         *_source(agreed, now),
         *_loss(agreed, now),
+        *_rolled_back(agreed, now),
         *_proof(agreed, now),
         *_bump(agreed, now),
         *_members(agreed, now),
@@ -65,6 +67,15 @@ def _loss(agreed: Plan, now: Plan) -> tuple[str, ...]:
     loss = loss_text(now.source.loss) if now.source else bound
     before = loss_text(agreed.source.loss) if agreed.source else "no write lost"
     return (f"more may be lost: {loss}; it was: {before}",)
+
+
+def _rolled_back(agreed: Plan, now: Plan) -> tuple[str, ...]:
+    known = {aside.run for aside in agreed.rolled_back_writes}
+    return tuple(
+        f"the result lacks {counted(aside.writes)} that the rollback of run {aside.run} set aside"
+        for aside in now.rolled_back_writes
+        if aside.run not in known
+    )
 
 
 def _proof(agreed: Plan, now: Plan) -> tuple[str, ...]:

@@ -12,6 +12,7 @@ from requorum.reports.hooks import HookResult
 from requorum.run.holdings import Location
 from requorum.run.newer import NewerData
 from requorum.run.preview import Action
+from requorum.verdict.values import RolledBackWrites
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -37,7 +38,8 @@ class Recovery:
 
     ``predicted_lost_max`` is None where the loss cannot be known; ``weaker`` what the last look at the disks promised less
     than the operator had agreed to. ``warnings`` are all that there are, those of the proof as well. ``removed`` names a
-    member that was removed without a successor.
+    member that was removed without a successor. ``rolled_back_writes`` stay out of service, in addition to
+    ``predicted_lost_max``.
     """
 
     schema: str = "requorum/Recovery/v1"
@@ -56,6 +58,7 @@ class Recovery:
     left_fenced: tuple[LeftFenced, ...] = ()
     hooks: tuple[HookResult, ...] = ()
     removed: str = ""
+    rolled_back_writes: tuple[RolledBackWrites, ...] = ()
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -177,6 +180,7 @@ class RunRow:
     plan.json. ``seconds`` go from its beginning to its first end; None before. ``loss`` is in words what ``predicted_lost_max``
     and ``unproven`` say. ``cleaned_up`` (UTC) and ``cleaned_by`` are empty while its old data is kept.
     ``set_aside_writes`` were accepted since, and taken out of service by a rollback from here; -1 where no member told.
+    ``rolled_back_writes`` were set aside by rollbacks of earlier runs, and this run did not bring them back.
     """
 
     run: str
@@ -199,6 +203,7 @@ class RunRow:
     set_aside_writes: int = 0
     cleaned_up: str = ""
     cleaned_by: str = ""
+    rolled_back_writes: tuple[RolledBackWrites, ...] = ()
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

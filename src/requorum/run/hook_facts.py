@@ -51,7 +51,8 @@ def _loss(journal: Journal) -> tuple[str, str]:
     plan = journal.plan
     if plan.switches:
         return "", ""  # a startup computes no loss, and may follow a recovery that had one
-    uncounted = any(reason.code in _UNCOUNTED for reason in reasons_of(plan))
+    # A rollback's count can be an estimate, so it is not added to a proven bound.
+    uncounted = plan.rolled_back_writes or any(reason.code in _UNCOUNTED for reason in reasons_of(plan))
     if uncounted or plan.loss_at_most < 0 or plan.unproven or (plan.source and plan.source.loss.unproven):
         return "unknown", ""
     return "bounded" if plan.loss_at_most else "none", str(plan.loss_at_most)

@@ -395,6 +395,7 @@ def _runs(found: _Look) -> Iterator[FoundRun]:
             events = [line.get("event") for line in lines]
             state = max((event for event in _ONE_WAY if event in events), key=_ONE_WAY.index, default="")
             cluster_id, revision, db = _rebuilt(lines)
+            least_revision, bumped_from = _start(lines)
             counts = [line.get("writes") for line in lines if line.get("event") == "discarding"]
             holds = [
                 one
@@ -413,6 +414,9 @@ def _runs(found: _Look) -> Iterator[FoundRun]:
                 discarded=next(
                     (count for count in reversed(counts) if isinstance(count, int) and abs(count) < 1 << 63), 0
                 ),
+                undone=_undone(lines, entry.name),
+                least_revision=least_revision,
+                bumped_from=bumped_from,
             )
 
 
@@ -435,11 +439,30 @@ def _journal(path: str) -> list[dict[str, Any]]:
     return [line for line in lines if isinstance(line, dict)]
 
 
+def _results(lines: Sequence[dict[str, Any]]) -> dict[str, Any]:
+    """Return the last result of each step, by its id without the number."""
+    return {str(line.get("step")).partition("-")[2]: line.get("result") for line in lines if line.get("result")}
+
+
+def _undone(lines: Sequence[dict[str, Any]], run: str) -> bool:
+    """Return whether a later run recorded at its cleanup that it was rebuilt from this run's rolled-back data."""
+    later = [line.get("facts") for line in lines if line.get("event") == "superseded"]
+    return any(isinstance(facts, dict) and facts.get("restores") == run for facts in later)
+
+
+def _start(lines: Sequence[dict[str, Any]]) -> tuple[int, int]:
+    """Return the lowest revision at which a run's members start, and the highest that they had before a bump, or 0."""
+    try:
+        decision = _results(lines)["look-again"]["decision"]
+        least, before = int(decision["least_revision"]), int(decision["source"]["revision"]) if decision["bump"] else 0
+        return (least, before if 0 < before < least else 0) if 0 < least < 1 << 63 else (0, 0)
+    except (KeyError, TypeError, ValueError, OverflowError):
+        return 0, 0
+
+
 def _rebuilt(lines: Sequence[dict[str, Any]]) -> tuple[int, int, str]:
     """Return the cluster id that a rebuild proved, and the exact revision and the db of its source; zeros for other runs."""
-    results: dict[str, Any] = {
-        str(line.get("step")).partition("-")[2]: line.get("result") for line in lines if line.get("result")
-    }
+    results = _results(lines)
     try:
         source, proof = results["look-again"]["decision"]["source"], results["prove"]
         revision = int(source["revision"]) if source["revision_exact"] is True else 0

@@ -65,6 +65,8 @@ class FoundRun:
     A rebuild that was proven records the id of the cluster that it made, and the revision of its source before any bump. Both
     are 0 for other runs, and the revision is 0 unless it is exact. ``source_db`` is the file that it was rebuilt from.
     ``discarded`` is the number of writes that the run's rollback took out of service, or -1 if they could not be counted.
+    ``undone``: a run that has since been cleaned up brought those writes back. ``least_revision`` is the lowest revision at which
+    the run's members started. A revision bump skipped the revisions after ``bumped_from`` up to there; it is 0 without one.
     """
 
     run: str
@@ -76,6 +78,14 @@ class FoundRun:
     source_revision: int = 0
     source_db: str = ""
     discarded: int = 0
+    undone: bool = False
+    least_revision: int = 0
+    bumped_from: int = 0
+
+    @property
+    def bumped_to(self) -> int:
+        """The last revision that the run's bump skipped; 0 without one."""
+        return self.least_revision if self.bumped_from else 0
 
     @property
     def half_done(self) -> bool:

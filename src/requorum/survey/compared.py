@@ -6,6 +6,7 @@ Pure; the comparing itself is in :mod:`requorum.survey.comparing`.
 from collections import Counter
 from collections.abc import Sequence
 
+from requorum.survey import bumps
 from requorum.survey.evidence import Comparison, MemberEvidence
 from requorum.survey.lineage import highest_revision
 
@@ -41,7 +42,7 @@ def not_found_again(member: MemberEvidence, untied: Sequence[Comparison]) -> int
     told = [one for one in _of(member, untied) if one.of_records]
     if not told or not all(one.agreed for one in told):
         return 0
-    return max(highest_revision(member) - max(one.records_up_to for one in told), 0)
+    return writes_after(member, max(one.records_up_to for one in told))
 
 
 def held_alone(member: MemberEvidence, untied: Sequence[Comparison]) -> int:
@@ -49,7 +50,12 @@ def held_alone(member: MemberEvidence, untied: Sequence[Comparison]) -> int:
     any."""
     told = _of(member, untied)
     shared = max((one.records_up_to for one in told if one.agreed), default=1)
-    return 0 if all(one.agreed for one in told) else max(highest_revision(member) - shared, 1)
+    return 0 if all(one.agreed for one in told) else max(writes_after(member, shared), 1)
+
+
+def writes_after(member: MemberEvidence, revision: int) -> int:
+    """Return an upper bound of the writes on a member's disk after a revision."""
+    return bumps.writes_between(revision, highest_revision(member), bumps.of_member(member))
 
 
 def _of(member: MemberEvidence, untied: Sequence[Comparison]) -> list[Comparison]:

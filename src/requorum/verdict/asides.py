@@ -5,10 +5,11 @@ members that are none any more. Where that history is chosen, it is lost.
 from collections.abc import Collection, Sequence
 from dataclasses import dataclass, replace
 
+from requorum.survey import bumps
 from requorum.survey.around_values import Around, FoundFolder
-from requorum.survey.compared import held_alone
+from requorum.survey.compared import held_alone, writes_after
 from requorum.survey.evidence import Comparison, DbEvidence, Footing, Fork, LogEvidence, MemberEvidence, Run, Survey
-from requorum.survey.lineage import agrees, fork_of, highest_revision, of_one_log, restored_at
+from requorum.survey.lineage import agrees, fork_of, of_one_log, restored_at
 from requorum.survey.runs import count, union, within
 from requorum.verdict.codes import Doubt, Reason
 from requorum.verdict.membership import Electorate
@@ -31,7 +32,7 @@ class Aside:
     @property
     def text(self) -> str:
         """That, with its size."""
-        return f"{' and '.join(self.names)} {self.what} from entry {self.fork} on: at most {self.writes} writes"
+        return f"{' and '.join(self.names)} {self.what} from entry {self.fork} on: {bumps.at_most(self.writes)}"
 
 
 def beside(cluster: Electorate, last: int, survey: Survey) -> tuple[Aside, ...]:
@@ -244,7 +245,7 @@ def strangers(
             began = restored_at(cluster.counted)
             if not _differs_by(began, member, cluster, compared):
                 shared = max(shared, began)
-            writes = max(highest_revision(member) - shared, 0)
+            writes = writes_after(member, shared)
         elif member.log.restored_at and isinstance(member.db, DbEvidence) and member.db.sound:
             writes = _from(member.log, max(index, member.db.applied_index + 1))[1]
             writes += _of_its_own(member, cluster, compared)
@@ -339,7 +340,8 @@ def _of_its_own(member: MemberEvidence, cluster: Electorate, compared: Sequence[
     """How many writes a restored db may hold that no disk of the cluster does: those behind the last revision up to which it is
     known to hold the same as one of theirs."""
     shared = _shared(member, cluster, compared)
-    return max(member.db.last_revision - shared, 0) if isinstance(member.db, DbEvidence) else 0
+    last = member.db.last_revision if isinstance(member.db, DbEvidence) else 0
+    return bumps.writes_between(shared, last, bumps.of_member(member))
 
 
 def _shared(member: MemberEvidence, cluster: Electorate, compared: Sequence[Comparison]) -> int:

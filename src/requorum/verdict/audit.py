@@ -13,6 +13,7 @@ from bisect import bisect_left, bisect_right
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 
+from requorum.survey.around_values import Around
 from requorum.survey.evidence import DbEvidence, Footing, Fork, LogEvidence, MemberEvidence, Survey, Tail
 from requorum.verdict.values import Source, StartAsIs
 
@@ -93,15 +94,16 @@ def _of_snapshot(survey: Survey, source: Source, cluster: int) -> tuple[int, str
         if not isinstance(member.log, LogEvidence) or cluster in (0, member.log.cluster_id)
         if not _contradicted(member) and not _outvoted(member, survey)
     ]
-    base, floor, revision, shared = "", 0, 1, source.revision
+    base, floor, revision, shared, skipped = "", 0, 1, source.revision, 0
     if dbs:
         member, db = max(dbs, key=lambda pair: (pair[1].last_revision, pair[1].applied_index))
         base, floor, revision = member.name, db.applied_index, db.last_revision
         agreed, differ = _alike(survey, base, source.id)
         shared = max(agreed, 1) if differ else shared
+        skipped = _skipped(survey, member, shared, revision, cluster)
     choice = _Choice(name=source.id, cluster=cluster, base=base, floor=floor, spans=(), revision=0, at_most=0)
     lacking, _ = _lacking(survey, choice)
-    count = revision + sum(_size(spans) for spans in lacking.values()) - shared
+    count = revision + sum(_size(spans) for spans in lacking.values()) - shared - skipped
     if count <= source.loss.at_most:
         return 0, ""
     return count, (
@@ -381,17 +383,36 @@ def _revisions(survey: Survey, choice: _Choice) -> tuple[int, str]:
         if isinstance(db.footing, Footing) and db.footing.kind in ("refuted", "altered"):
             continue
         agreed, differ = _alike(survey, member.name, choice.base)
-        if differ and db.last_revision - agreed > choice.at_most:
-            return db.last_revision - agreed, (
+        other = db.last_revision - agreed - _skipped(survey, member, agreed, db.last_revision, choice.cluster)
+        if differ and other > choice.at_most:
+            return other, (
                 f"{choice.name} was to lose at most {choice.at_most} writes, but {member.name}'s db holds other records from "
                 f"revision {agreed + 1} to {db.last_revision}"
             )
-        if db.last_revision > choice.revision + choice.at_most:
-            return db.last_revision - choice.revision, (
+        more = db.last_revision - choice.revision
+        more -= _skipped(survey, member, choice.revision, db.last_revision, choice.cluster)
+        if more > choice.at_most:
+            return more, (
                 f"{choice.name} comes to revision {choice.revision} and was to lose at most {choice.at_most} writes, but "
                 f"{member.name}'s db holds records up to revision {db.last_revision}"
             )
     return 0, ""
+
+
+def _skipped(survey: Survey, member: MemberEvidence, after: int, last: int, cluster: int) -> int:
+    """Return how many of a db's revisions in a span every record of its cluster's rebuild shows to be skipped by the bump."""
+    cluster = member.log.cluster_id if isinstance(member.log, LogEvidence) and member.log.cluster_id else cluster
+    records = [
+        run
+        for holder in survey.members
+        if isinstance(holder.around, Around)
+        for run in holder.around.runs
+        if cluster and run.rebuilt_cluster_id == cluster
+    ]
+    if not records:
+        return 0
+    first = max(after, *(run.bumped_from for run in records))
+    return max(min(last, *(run.bumped_to for run in records)) - first, 0)
 
 
 def _outvoted(member: MemberEvidence, survey: Survey) -> bool:

@@ -30,12 +30,12 @@ def brief(survey: Survey, verdict: Verdict, named: Source | None = None) -> Brie
     """It says nothing that the verdict does not. Where the operator has ``named`` a source, all of it is about that one."""
     if source := named or (verdict.source if verdict.kind == values.REBUILD else None):
         what = f"rebuild from {source.id}" + (", as you chose" if named else "")
-        return _of_recovery(survey, verdict, what, source.loss, source.modified)
+        return _of_recovery(survey, verdict, what, source, source.modified)
     if verdict.start is not None:
         started, left = verdict.start.members, ", ".join(one.member for one in verdict.start.left_behind)
         what = f"no restore is needed: start {', '.join(started)}" + (left and f", but not {left}")
         times = [one.db.modified for one in survey.members if one.name in started and isinstance(one.db, DbEvidence)]
-        return _of_recovery(survey, verdict, what, start_loss(verdict.basis), max(times, default=""))
+        return _of_recovery(survey, verdict, what, None, max(times, default=""))
     if verdict.kind == values.UNDECIDED:
         loss = "not known yet; keep every disk as it is"
         return Brief(what=verdict.summary, loss=loss, sure="undecided", because=why_of(verdict.rule_code))
@@ -48,9 +48,10 @@ def brief(survey: Survey, verdict: Verdict, named: Source | None = None) -> Brie
     )
 
 
-def _of_recovery(survey: Survey, verdict: Verdict, what: str, loss: Loss, written: str) -> Brief:
+def _of_recovery(survey: Survey, verdict: Verdict, what: str, source: Source | None, written: str) -> Brief:
+    loss = source.loss if source else start_loss(verdict.basis)
     sure, because = _sure(verdict, loss)
-    text = loss_text(loss) + rolled_back.exception(survey)
+    text = loss_text(loss) + rolled_back.exception(rolled_back.not_in(survey, source))
     return Brief(what=what, loss=text, sure=sure, because=because, age=_age(written, survey.at))
 
 

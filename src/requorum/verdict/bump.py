@@ -1,12 +1,14 @@
 """What a rebuilt store adds to its revision, so that none that was ever given out is given out again."""
 
+from dataclasses import replace
+
+from requorum.survey.bumps import LEAST_BUMP
 from requorum.survey.evidence import LogEvidence
 from requorum.verdict.identity import member_id
 from requorum.verdict.membership import Electorate
 from requorum.verdict.newest import Newest
-from requorum.verdict.values import Loss
+from requorum.verdict.values import Loss, Source
 
-LEAST_BUMP = 1_000_000
 BLIND_BUMP = 1_000_000_000
 
 
@@ -20,3 +22,9 @@ def bump_for(loss: Loss, index: int, newest: Newest, cluster: Electorate) -> int
     aside = (*newest.aside, *newest.beside)
     highest = max([newest.last, *(log.last_index for log in newest.others), *(one.last for one in aside)])
     return max(LEAST_BUMP, -(-12 * (highest - index) // 10))
+
+
+def past_earlier_bumps(source: Source, newest: Newest) -> Source:
+    """Return a source whose bump also covers an earlier bump between its revision and the disks'. No log has entries for that."""
+    gap = newest.point.revision - source.revision
+    return replace(source, bump=source.bump + gap) if source.bump and gap >= LEAST_BUMP else source

@@ -8,7 +8,7 @@ from requorum.survey.evidence import (
     Survey,
     Unknown,
 )
-from requorum.verdict import around, values
+from requorum.verdict import around, rolled_back, values
 from requorum.verdict.audit import audit_source, audit_start, missed
 from requorum.verdict.basis import basis
 from requorum.verdict.cases import Case, all_sources, case_of, chosen, nothing_left, open_question, uncounted_sources
@@ -85,7 +85,9 @@ def decide(survey: Survey) -> Verdict:
     found = basis(case.newest, cluster)
     if found is not None and not found.unproven and (ahead := _ahead_of_disks(case)):
         found = replace(found, unproven=ahead.text, unproven_code=ahead.code)
-    summary, proof = _told(rule, seen, survey, cluster, found)
+    from_source = seen.sources and rule.outcome in (values.REBUILD, values.UNDECIDED)
+    set_aside = rolled_back.not_in(survey, seen.sources[0] if from_source else None)
+    summary, proof = _told(rule, seen, survey, cluster, found, rolled_back.exception(set_aside))
     refusal, rebuild = refusals(survey, cluster, rule.outcome)
     audited = seen.disagreement and rule.outcome == values.UNDECIDED
     return Verdict(
@@ -118,6 +120,7 @@ def decide(survey: Survey) -> Verdict:
         rule_code=rule.code,
         no_start_code=seen.no_start.code if seen.no_start and rule.outcome == values.REBUILD else "",
         startable=startable(seen.alive, survey, cluster) if rule.outcome == values.REPLACE_MEMBERS else (),
+        rolled_back_writes=set_aside,
     )
 
 
@@ -210,19 +213,19 @@ def _unread(survey: Survey) -> Reason[Read] | None:
 
 
 def _told(
-    rule: Rule, seen: _Observed, survey: Survey, cluster: Electorate, found: Basis | None
+    rule: Rule, seen: _Observed, survey: Survey, cluster: Electorate, found: Basis | None, exception: str
 ) -> tuple[str, tuple[str, ...]]:
-    """Return the summary and the proof for the row that decided."""
+    """Return the summary and the proof for the row that decided. ``exception`` is appended to a statement of loss."""
     if rule.letter == "H":
         return seen.histories.text, () if seen.histories.code in _WITHOUT_PROOF else read_proof(found)
     if rule.outcome == values.START_AS_IS and (start := seen.start):
         aside = [name for member in survey.members if member.name in start.members and (name := around.renamed(member))]
         first = f"; first rename {', '.join(aside)} to member" if aside else ""
-        return start_summary(start, found) + first, (*read_proof(found), *start_proof(start, found))
+        return start_summary(start, found, exception) + first, (*read_proof(found), *start_proof(start, found))
     if rule.outcome == values.REBUILD:
         best = seen.sources[0]
-        proof = (f"not started as is: {seen.no_start}", *read_proof(found), *source_proof(best))
-        return f"rebuild from {best.id}: {loss_text(best.loss)}", proof
+        proof = (f"not started as is: {seen.no_start}", *read_proof(found), *source_proof(best, exception))
+        return f"rebuild from {best.id}: {loss_text(best.loss)}{exception}", proof
     if rule.outcome == values.REPLACE_MEMBERS:
         return in_its_place(seen.alive, survey, cluster), ()
     alive, led = seen.alive, [member.name for member in seen.alive.led]

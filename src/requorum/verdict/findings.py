@@ -3,6 +3,7 @@
 from dataclasses import replace
 
 from requorum.etcd.versions import known_faults, mended_in
+from requorum.survey.bumps import may_include_bump
 from requorum.survey.compared import not_compared, not_found_again
 from requorum.survey.evidence import (
     BY_HAND,
@@ -168,8 +169,9 @@ def member_findings(survey: Survey, cluster: Electorate) -> list[Finding]:
         if not_compared(member, survey.untied):
             out.append(Finding(code="data-not-compared", level="warning", subject=member.name, text=KEEP_A_COPY))
         if member in cluster.counted and (count := not_found_again(member, survey.untied)):
+            last = "last writes" if may_include_bump(count) else f"last {count} writes"
             text = (
-                f"it lags so far that no log ties it to the others; of its last {count} writes they show no trace: changed or "
+                f"it lags so far that no log ties it to the others; of its {last} they show no trace: changed or "
                 f"deleted since, unless they were set back. Keep a copy of its data before it starts"
             )
             out.append(Finding(code="writes-not-confirmed", level="info", subject=member.name, text=text))

@@ -2,7 +2,9 @@
 
 from dataclasses import replace
 
+from requorum.survey import bumps
 from requorum.survey.evidence import NOTHING, Checked, Comparison, DbEvidence, MemberConfig, SnapshotEvidence, Survey
+from requorum.verdict import rolled_back
 from requorum.verdict.asides import Aside
 from requorum.verdict.bump import BLIND_BUMP, bump_for
 from requorum.verdict.codes import Reason
@@ -39,20 +41,21 @@ def from_snapshots(
         reach = newest.point.revision + behind(newest, newest.point.index)[0]
         beyond = db.revision - reach if newest.point.revision or newest.last else 0
         alike = _alike(snapshot, survey, cluster, newest)
+        records = rolled_back.records_of(survey, snapshot.path)
+        run = records[0].run if records else ""
         if other := _another_life(snapshot, survey, cluster, ahead=beyond > 0) or _out_of_order(db, newest, alike):
-            level: Level = "danger" if beyond > 0 else "warning"
+            level: Level = "danger" if beyond > 0 and not run else "warning"
+            if run:  # expected if that run restored a backup, or lost writes
+                other = f"it is what the rollback of run {run} set aside, and it may lack writes that the disks hold"
             findings.append(Finding(code="snapshot-other-incarnation", level=level, subject=snapshot.path, text=other))
             unknown = Loss.unknown(Reason("snapshot-other-incarnation", other))
             out.append(replace(_of_snapshot(snapshot, db, unknown, BLIND_BUMP), last_resort=True))
             continue
         if beyond > 0:
-            text = (
-                f"it is {beyond} revisions ahead of every disk: were the disks restored from an older backup, or lost?"
-            )
-            findings.append(Finding(code="snapshot-ahead", level="danger", subject=snapshot.path, text=text))
+            findings.append(_ahead(snapshot, beyond, run))
             ahead = max(ahead, beyond)
             shared = alike or (1 if survey.verified else reach)  # every store begins empty at revision 1
-            lacking = max(lacking, beyond, db.revision - shared)
+            lacking = max(lacking, bumps.writes_between(min(reach, shared), db.revision, records))
         elif forgot := _unconfirmed(db, survey, cluster, newest):
             count = db.revision - max(alike, 1)
             text = (
@@ -64,7 +67,12 @@ def from_snapshots(
         if newest.point.revision or newest.last:
             loss = _snapshot_loss(db, newest, alike)
             if beyond > 0:
-                loss = loss.doubted(Reason("snapshot-ahead", "the snapshot is ahead of every disk"))
+                why = (
+                    f"the disks were rolled back to before run {run}, so they cannot confirm what was written after it"
+                    if run
+                    else "the snapshot is ahead of every disk"
+                )
+                loss = loss.doubted(Reason("snapshot-ahead", why))
                 if loss.known:
                     held = sum(min(aside.writes, beyond) for aside in newest.beside if _goes_up_to(aside, snapshot, db))
                     loss = replace(loss, at_most=loss.at_most - held)
@@ -77,6 +85,15 @@ def from_snapshots(
         # How far the cluster went on from a snapshot that is ahead of the disks, no log tells.
         out.append(_of_snapshot(snapshot, db, loss, BLIND_BUMP if beyond > 0 else bump_for(loss, 0, newest, cluster)))
     return ahead, lacking, unconfirmed, out
+
+
+def _ahead(snapshot: SnapshotEvidence, revisions: int, run: str) -> Finding:
+    """Report a snapshot that is ahead of the disks. That is expected if it is the data that the rollback of ``run`` set aside."""
+    if run:
+        text = f"this is the newer data that the rollback of run {run} set aside; a rebuild from it puts it back in service"
+        return Finding(code="snapshot-ahead", level="info", subject=snapshot.path, text=text)
+    text = f"it is {revisions} revisions ahead of every disk: were the disks restored from an older backup, or lost?"
+    return Finding(code="snapshot-ahead", level="danger", subject=snapshot.path, text=text)
 
 
 def _unconfirmed(db: DbEvidence, survey: Survey, cluster: Electorate, newest: Newest) -> str:

@@ -14,6 +14,8 @@ Where another log tells another history, what that holds behind the fork is lost
 
 from dataclasses import dataclass, replace
 
+from requorum.survey import bumps
+from requorum.survey.around_values import FoundRun
 from requorum.survey.evidence import (
     DbEvidence,
     LogEvidence,
@@ -52,7 +54,7 @@ class Newest:
     writes are all there.
     ``unproven``: why something else may be on disks that were not read; ``apart``: why some disk may hold acknowledged writes
     that nothing else has, and no log of these tells how many. ``cut``: the revision of a db whose log etcd's own repair has cut
-    off before it, with that in words; 0 for none.
+    off before it, with that in words; 0 for none. ``rebuild``: the members' records of the rebuild that made this cluster.
     """
 
     log: LogEvidence | None
@@ -66,6 +68,7 @@ class Newest:
     strangers: tuple[Aside, ...] = ()
     apart: Doubt | None = None
     cut: tuple[int, Doubt | None] = (0, None)
+    rebuild: tuple[FoundRun, ...] = ()
 
     @property
     def doubted(self) -> Doubt | None:
@@ -135,6 +138,7 @@ def newest_of(survey: Survey, cluster: Electorate, together: tuple[MergedLog, ..
             *(asides.gone(cluster, compared) if why else ()),
         ),
         cut=cut,
+        rebuild=bumps.of_cluster(members, cluster.cluster_id),
     )
     reach = best.revision + behind(newest, best.index)[0]
     if not why and (ahead := unproven.removed_member_ahead(cluster, reach)):
@@ -224,6 +228,12 @@ def loss_of(source: Point, shared: int, newest: Newest) -> Loss:
         lost = (
             newest.point.revision - source.revision
         )  # one of the two was restored from something that the other lacks
+    if lost:
+        span, lost = lost, bumps.writes_between(source.revision, newest.point.revision, newest.rebuild)
+        if lost < span:
+            why += ("the cluster's revision was bumped since: the skipped revisions are not counted",)
+        if lost > newest.point.index or bumps.may_include_bump(lost):  # an entry makes at most one revision
+            why += ("counted by revisions, which include any revision bump that no kept run records",)
     beyond, reasons = behind(newest, reached)
     lost += beyond
     for aside in newest.held:

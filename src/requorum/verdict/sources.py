@@ -4,7 +4,7 @@ from collections.abc import Mapping
 from dataclasses import replace
 
 from requorum.survey.evidence import DbEvidence, LogEvidence, MemberEvidence, MergedLog, Survey, Tail
-from requorum.verdict.bump import BLIND_BUMP, bump_for
+from requorum.verdict.bump import BLIND_BUMP, bump_for, past_earlier_bumps
 from requorum.verdict.codes import Doubt, Reason, text_of
 from requorum.verdict.fromsnapshots import from_snapshots
 from requorum.verdict.membership import Electorate
@@ -77,7 +77,7 @@ def ranked(
     sources.sort(key=lambda source: _rank(source, source.member in cluster.claims.contradicted))
     if newest.apart:
         sources = [replace(source, loss=_apart(source.loss, newest.apart), bump=BLIND_BUMP) for source in sources]
-    return tuple(sources), tuple(findings)
+    return tuple(past_earlier_bumps(source, newest) for source in sources), tuple(findings)
 
 
 def _apart(loss: Loss, why: Doubt) -> Loss:

@@ -12,9 +12,10 @@ from dataclasses import dataclass
 from typing import Literal
 
 from requorum.survey.around_values import Around
-from requorum.survey.compared import held_alone
+from requorum.survey.bumps import at_most
+from requorum.survey.compared import held_alone, writes_after
 from requorum.survey.evidence import DbEvidence, Footing, LiveEvidence, LogEvidence, MemberEvidence, Survey, Tail
-from requorum.survey.lineage import fork_of, highest_revision, known_commit, of_one_log, restored_at
+from requorum.survey.lineage import fork_of, known_commit, of_one_log, restored_at
 from requorum.survey.runs import count, within
 from requorum.verdict.witnesses import runs_now
 
@@ -125,9 +126,9 @@ def _diverged(survey: Survey, member: MemberEvidence, running: _Running, past: i
     lack = "serves, lacks" if len(running.members) == 1 else "serve, lack"
     return Ahead(
         code="disk ahead",
-        text=f"{member.name}'s disk holds at most {writes} writes that {running.names}, which {lack}: set back, or restored "
+        text=f"{member.name}'s disk holds {at_most(writes)} that {running.names}, which {lack}: set back, or restored "
         f"from something older, and gone on since",
-        detail=f"it holds at most {writes} writes that those that serve lack: they were set back, or restored from something "
+        detail=f"it holds {at_most(writes)} that those that serve lack: they were set back, or restored from something "
         f"older",
     )
 
@@ -138,7 +139,7 @@ def _past_the_restore(member: MemberEvidence, running: _Running) -> int:
     began, db = running.restored_at, member.db
     if not (began and isinstance(member.log, LogEvidence) and isinstance(db, DbEvidence) and db.sound):
         return 0
-    return highest_revision(member) - began if _committed_revision(member, db) > began else 0
+    return writes_after(member, began) if _committed_revision(member, db) > began else 0
 
 
 def _committed_revision(member: MemberEvidence, db: DbEvidence) -> int:
@@ -155,7 +156,7 @@ def _other_cluster_ahead(member: MemberEvidence, running: _Running, past: int) -
         return _suspected(
             member,
             "disk may be ahead",
-            f"it may hold up to {past} writes that the running cluster lacks: that cluster was restored at revision "
+            f"it may hold {at_most(past)} that the running cluster lacks: that cluster was restored at revision "
             f"{running.restored_at}"
             + ("" if running.recorded_restore else " or later, and the exact revision is unknown"),
         )

@@ -89,6 +89,14 @@ class Loss:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class RolledBackWrites:
+    """Writes that the rollback of ``run`` set aside, and that a :class:`Loss` does not count. ``writes`` is -1 if unknown."""
+
+    run: str
+    writes: int
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class Source:
     """Something that the cluster can be rebuilt from.
 
@@ -203,7 +211,8 @@ class Verdict:
     hold the same; ``tie`` says that none of them has a majority: then only the operator can tell who is right. ``rule``: the
     letter of the table row that decided (:mod:`requorum.verdict.rules`). Related rows share a letter; ``rule_code`` identifies
     the row. ``no_start_code`` says why a rebuild is needed instead of a start as is. ``startable`` are the stopped
-    members with sound disks that can simply be started while a quorum is running.
+    members with sound disks that can simply be started while a quorum is running. ``rolled_back_writes`` stay out of service
+    after the start or a rebuild from the best source, in addition to its loss.
     """
 
     schema: Literal["requorum/Verdict/v1"] = "requorum/Verdict/v1"
@@ -230,6 +239,7 @@ class Verdict:
     rule_code: RuleCode = ""
     no_start_code: NoStartCode = ""
     startable: tuple[str, ...] = ()
+    rolled_back_writes: tuple[RolledBackWrites, ...] = ()
 
     @property
     def source(self) -> Source | None:

@@ -2,6 +2,7 @@
 
 from collections.abc import Sequence
 
+from requorum.survey import bumps
 from requorum.verdict import values
 from requorum.verdict.basis import start_loss
 from requorum.verdict.values import Basis, Loss, Source, StartAsIs
@@ -27,6 +28,8 @@ def loss_text(loss: Loss) -> str:
         words = "no write lost" if not loss.unproven else "no write lost as far as the disks show"
     elif loss.exact:
         words = f"{loss.at_most} write{'s' if loss.at_most > 1 else ''} lost"
+    elif bumps.may_include_bump(loss.at_most):
+        words = f"loses {bumps.at_most(loss.at_most)}"
     else:
         words = f"at most {loss.at_most} write{'s' if loss.at_most > 1 else ''} lost"
     return words + (" (unproven)" if loss.unproven else "")
@@ -73,8 +76,8 @@ def read_proof(basis: Basis | None) -> tuple[str, ...]:
     return tuple(lines)
 
 
-def start_summary(start: StartAsIs, basis: Basis | None) -> str:
-    nothing = loss_text(start_loss(basis))
+def start_summary(start: StartAsIs, basis: Basis | None, exception: str = "") -> str:
+    nothing = loss_text(start_loss(basis)) + exception
     behind = [left.member for left in start.left_behind]
     left = f"; {', '.join(behind)} {'stays' if len(behind) == 1 else 'stay'} fenced" if behind else ""
     return f"no restore is needed: start {', '.join(start.members)}; {nothing}{left}"
@@ -91,7 +94,7 @@ def start_proof(start: StartAsIs, basis: Basis | None) -> tuple[str, ...]:
     )
 
 
-def source_proof(source: Source) -> tuple[str, ...]:
+def source_proof(source: Source, exception: str = "") -> tuple[str, ...]:
     what = {
         values.OWN_LOG: f"replay entries {source.from_index + 1} to {source.to_index} of {source.member}'s log onto its db",
         values.MERGED_LOG: f"replay entries {source.from_index + 1} to {source.to_index} "
@@ -108,7 +111,7 @@ def source_proof(source: Source) -> tuple[str, ...]:
         lines.append(f"its db file was last changed {source.modified}; an etcd in a crash loop changes it too")
     if not source.loss.known:
         return (*lines, loss_text(source.loss))
-    lines += [f"loss: {loss_text(source.loss)}"] + [f"  {why}" for why in source.loss.why]
+    lines += [f"loss: {loss_text(source.loss)}{exception}"] + [f"  {why}" for why in source.loss.why]
     if source.loss.unproven:
         lines.append(f"unproven: {source.loss.unproven}")
     return tuple(lines)

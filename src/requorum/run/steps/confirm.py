@@ -11,6 +11,8 @@ from requorum.run.steps import pin_images
 from requorum.run.steps.build_source import built as built_in
 from requorum.run.steps.restore_beside import audit_of
 from requorum.run.steptype import StepType
+from requorum.survey.bumps import at_most
+from requorum.verdict import rolled_back
 from requorum.verdict.words import loss_text
 
 
@@ -53,16 +55,18 @@ def text(context: Context) -> str:
         )
     names = ", ".join(member.name for member in plan.started)
     less = _less(context) + (f"{FULL[0].upper()}{FULL[1:]}.\n" if plan.full else "") + _copies(plan)
+    exception = rolled_back.exception(plan.rolled_back_writes)
     if plan.kind == "start as is":
-        loss = "no write is lost"
+        loss = f"no write is lost{exception}"
         if plan.loss_at_most < 0:
-            loss = f"what is lost cannot be known: {plan.unproven}"
+            loss = f"what is lost cannot be known{exception}: {plan.unproven}"
         elif plan.unproven:
             loss = (
-                f"no write is lost that the disks still show; that there were no others is not proven: {plan.unproven}"
+                f"no write is lost that the disks still show{exception}; "
+                f"that there were no others is not proven: {plan.unproven}"
             )
         elif plan.loss_at_most:
-            loss = f"what another cluster took in the meantime is lost, at most {plan.loss_at_most} writes"
+            loss = f"what another cluster took in the meantime is lost, {at_most(plan.loss_at_most)}{exception}"
         return f"{less}Everything is checked. Start {names} on their own disks (copies are kept): {loss}."
     built, audit = built_in(context), audit_of(context.journal)
     changed = f"; its db file was last changed {context.source.modified}" if context.source.modified else ""
@@ -76,7 +80,8 @@ def text(context: Context) -> str:
     return (
         f"{less}Everything is checked: {context.source.id} came to revision {built.revision} in a real etcd"
         f"{same}{changed}.{others}\n"
-        f"Now the data of {names} is set aside (kept until cleanup) and replaced: {loss_text(context.source.loss)}.{raised}"
+        f"Now the data of {names} is set aside (kept until cleanup) and replaced: "
+        f"{loss_text(context.source.loss)}{exception}.{raised}"
     )
 
 

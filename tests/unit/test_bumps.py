@@ -1,0 +1,86 @@
+"""A revision bump is not a write."""
+
+from dataclasses import replace
+
+import pytest
+
+from requorum.survey import bumps
+from requorum.survey.around_values import Around, FoundRun
+from requorum.survey.compared import held_alone
+from requorum.survey.evidence import Comparison, Stand
+from requorum.verdict.audit import audit_source
+from requorum.verdict.decide import decide
+from requorum.verdict.words import loss_text
+
+from .evidence import CLUSTER, THREE, db, log, member, snapshot, survey
+
+BUMP = 1_000_000_000
+RUN = FoundRun(
+    run="R-1",
+    path="/w/R-1",
+    cluster="demo",
+    state="finished",
+    holds=(),
+    rebuilt_cluster_id=CLUSTER,
+    bumped_from=50,
+    least_revision=BUMP + 50,
+)
+
+
+def rebuilt(number, *runs):
+    """Return a member that was restored at revision 50 with a bump, and has taken 17 writes since."""
+    wal = replace(log(number, 20, commit=20), restored_at=3)
+    return replace(member(number, db(20, revision=BUMP + 67), wal), around=Around(runs=runs))
+
+
+def backup_of(*runs):
+    """Return the survey of a rebuilt cluster, and its backup of revision 40 as a source."""
+    evidence = survey(*(rebuilt(number, *runs) for number in THREE), snapshots=[snapshot(40)])
+    return evidence, next(source for source in decide(evidence).sources if source.kind == "snapshot")
+
+
+def alone(disk, shared):
+    same, other = (tuple(Stand(member=name, value=value or name) for name in ("m1", "m2")) for value in ("same", ""))
+    return held_alone(disk, [Comparison.records(shared, same), Comparison.records(disk.db.revision, other)])
+
+
+@pytest.mark.parametrize(
+    ("low", "high", "writes"),
+    [(40, 45, 5), (40, BUMP + 67, 27), (60, BUMP + 67, 17), (50, BUMP + 50, 1), (BUMP + 60, BUMP + 67, 7), (45, 40, 0)],
+)
+def test_only_skipped_revisions_are_left_out(low, high, writes):
+    assert bumps.writes_between(low, high, [RUN]) == writes
+
+
+def test_records_that_disagree_give_the_higher_count():
+    assert bumps.writes_between(40, BUMP + 67, [RUN, replace(RUN, bumped_from=0)]) == BUMP + 27
+
+
+def test_both_computations_of_a_loss_exclude_a_recorded_bump():
+    evidence, backup = backup_of(RUN)
+    assert backup.loss.at_most == 27
+    assert not audit_source(evidence, backup, CLUSTER)
+    assert audit_source(evidence, replace(backup, loss=replace(backup.loss, at_most=26)), CLUSTER)
+
+
+@pytest.mark.parametrize("runs", [(), (replace(RUN, rebuilt_cluster_id=0xBAD),)], ids=["cleaned up", "other cluster"])
+def test_without_a_record_the_loss_is_only_a_bound_in_revisions(runs):
+    _, backup = backup_of(*runs)
+    assert (backup.loss.at_most, backup.loss.exact) == (BUMP + 27, False)
+    assert bumps.at_most(BUMP + 27) in loss_text(backup.loss)
+
+
+@pytest.mark.parametrize("runs", [(), (RUN,)])
+def test_a_restore_from_before_a_bump_reuses_no_revision(runs):
+    _, backup = backup_of(*runs)
+    assert backup.revision + backup.bump > BUMP + 67
+
+
+def test_a_disk_does_not_hold_its_bump_alone():
+    assert alone(rebuilt(1, RUN), 45) == 22
+
+
+def test_the_bump_of_a_run_that_stopped_before_its_proof_is_found_by_its_mark():
+    restored = replace(db(3, revision=BUMP + 50), bumped=BUMP)
+    disk = member(1, restored, replace(log(1, 3, commit=3), restored_at=3))
+    assert alone(replace(disk, around=Around(runs=(replace(RUN, rebuilt_cluster_id=0),))), 45) == 5
