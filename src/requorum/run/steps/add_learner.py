@@ -38,9 +38,12 @@ def do(context: Context, _: None) -> Added:
 
 def undo(context: Context, _: None) -> None:
     """Remove the member that was added, also where its promotion took effect after all: the others were a healthy cluster
-    without it."""
-    peer = membership.new_member(context)
-    if peer is not None:
+    without it. A member that a later recovery or replacement put at the same URL stays."""
+    listed = membership.ctl(context, membership.keeping(context), "member", "list")
+    if int(listed["header"]["cluster_id"]) != context.plan.cluster_id:
+        return
+    peer, added = membership.new_member(context), STEP.of(context.journal)
+    if peer is not None and (added is None or added.id == f"{peer.id:x}"):
         membership.change(context, "member", "remove", f"{peer.id:x}")
 
 
