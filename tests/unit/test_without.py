@@ -4,6 +4,7 @@ from dataclasses import replace
 
 import pytest
 
+from requorum.procedures import make
 from requorum.procedures.values import Plan
 from requorum.procedures.weaker import weaker
 from requorum.procedures.without import refusal, without
@@ -69,6 +70,30 @@ def test_the_highest_log() -> None:
     assert refusal(plan, [host(plan, "m1")], moved=True, led=True) == ""
     assert refusal(plan, [host(plan, "m1")], moved=False, led=False) == "", "the disks are read again, and decide"
     assert refusal(plan, [host(plan, "m3")], moved=True, led=False) == ""
+
+
+@pytest.mark.parametrize(
+    ("highest", "spares", "lost", "first"),
+    [
+        (("m1",), ("m3",), "m2", ("m1", "m3")),
+        (("m1", "m2"), ("m3",), "m1", ("m3", "m2")),
+        (("m1",), ("m3",), "m1", None),
+        (("m1", "m2"), (), "m2", None),
+    ],
+)
+def test_a_spare_starts_in_place_of_a_lost_first_member(highest, spares, lost, first):
+    """Only if the new bare majority holds the highest log. Step ids stay, so that the journal still fits."""
+    members = tuple(replace(member, role="start") for member in START.members)
+    plan = replace(START, members=members, first=("m1", "m2"), highest=highest, spares=spares)
+    plan, gone = make.with_phases(plan, make.START), {host(plan, lost): "it burnt"}
+    assert bool(refusal(plan, gone, moved=True, led=False)) == (first is None)
+    rest = without(plan, gone)
+    starts = next(phase for phase in rest.phases if phase.steps[0].kind == "start")
+    assert tuple(step.member for step in starts.steps) == rest.first == (first or plan.first)
+    assert {step for phase in rest.phases for step in phase.steps} == {
+        step for phase in plan.phases for step in phase.steps
+    }
+    assert without(rest, gone) == rest
 
 
 @pytest.mark.parametrize(

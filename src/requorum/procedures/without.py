@@ -7,7 +7,7 @@ stays a member of its cluster, and is replaced later.
 from collections.abc import Collection, Mapping
 from dataclasses import replace
 
-from requorum.procedures.values import Plan, PlanMember
+from requorum.procedures.values import Plan, PlanMember, Step
 from requorum.reasons import Reason, merged, reasons_of, with_warnings
 
 
@@ -26,10 +26,40 @@ def without(plan: Plan, hosts: Mapping[str, str]) -> Plan:
         ]
     return with_warnings(
         replace(
-            plan,
+            _with_spares(plan, hosts),
             members=members,
         ),
         merged(reasons_of(plan), warnings),
+    )
+
+
+def _stand_ins(plan: Plan, hosts: Collection[str]) -> dict[str, str]:
+    """Return a spare for each of the first members that is lost; none unless that makes a bare majority with the highest log."""
+    gone = {member.name for member in plan.members if member.host in hosts or member.role == "left out"}
+    lost = [name for name in plan.first if name in gone]
+    spares = [name for name in plan.spares if name not in gone][: len(lost)]
+    if len(spares) < len(lost) or ({*plan.first, *spares} - gone).isdisjoint(plan.highest):
+        return {}
+    return dict(zip(lost, spares, strict=True))
+
+
+def _with_spares(plan: Plan, hosts: Collection[str]) -> Plan:
+    """Let spares start in the place of lost first members. Their steps swap phases and keep their ids, so the journal fits."""
+    stand_ins = _stand_ins(plan, hosts)
+    if not stand_ins:
+        return plan
+    partner = stand_ins | {spare: lost for lost, spare in stand_ins.items()}
+    steps = {(step.kind, step.member): step for phase in plan.phases for step in phase.steps}
+
+    def swapped(step: Step) -> Step:
+        moves = step.kind in ("configure", "start") and step.member in partner
+        return steps[step.kind, partner[step.member]] if moves else step
+
+    return replace(
+        plan,
+        first=tuple(stand_ins.get(name, name) for name in plan.first),
+        spares=tuple(name for name in plan.spares if name not in partner),
+        phases=tuple(replace(phase, steps=tuple(map(swapped, phase.steps))) for phase in plan.phases),
     )
 
 
@@ -64,7 +94,7 @@ def refusal(plan: Plan, hosts: Collection[str], *, moved: bool, led: bool) -> st
     if plan.adds_member and not led and plan.replaced.host in hosts:
         return f"{plan.replaced.name} is the member that is replaced"
     first = [member.name for member in run if member.name in plan.first and member not in left]
-    if plan.kind == "start as is" and moved and first and not led:
+    if plan.kind == "start as is" and moved and first and not led and not _stand_ins(plan, hosts):
         return f"{', '.join(first)} may hold the highest log, and the others have not joined yet"
     return ""
 

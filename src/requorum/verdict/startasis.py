@@ -139,11 +139,14 @@ def start_as_is(survey: Survey, cluster: Electorate, newest: Newest) -> tuple[St
                 ),
             )
     first = _first(fit, cluster)
+    ranked = _ranked(fit, cluster) if len(cluster.voter_sets) == 1 and not _ahead(fit, cluster) else []
     return StartAsIs(
         members=tuple(member.name for member in fit),
         first=tuple(member.name for member in first),
         left_behind=tuple(left),
         revision=_least_revision(first, cluster),
+        spares=tuple(member.name for member in ranked[len(first) :]),
+        highest=tuple(member.name for member in ranked if _last(member) == highest and not _still_learns(member)),
     ), None
 
 
@@ -191,14 +194,19 @@ def _last(member: MemberEvidence) -> tuple[int, int]:
     return member.log.last if isinstance(member.log, LogEvidence) else (0, 0)
 
 
+def _ranked(fit: list[MemberEvidence], cluster: Electorate) -> list[MemberEvidence]:
+    """Return the voters that the others can find at their known address, highest log first."""
+    voters = (member for member in fit if member_id(member) in cluster.voters and member.name not in cluster.who.moved)
+    return sorted(voters, key=_last, reverse=True)
+
+
 def _first(fit: list[MemberEvidence], cluster: Electorate) -> list[MemberEvidence]:
     """Bare majorities of every voter set, the highest logs first: so few that without the highest one there is none. Everyone
     where there are no such, since what is a bare majority of one set may be more than that of another. Who has another address
     than the others know comes later, when a leader can be told."""
-    voters = sorted((member for member in fit if member_id(member) in cluster.voters), key=_last, reverse=True)
     if len(cluster.voter_sets) == 1:
-        voters = [member for member in voters if member.name not in cluster.who.moved]
-        return voters[: majority(len(cluster.voters))]
+        return _ranked(fit, cluster)[: majority(len(cluster.voters))]
+    voters = sorted((member for member in fit if member_id(member) in cluster.voters), key=_last, reverse=True)
     every = sorted(fit, key=_last, reverse=True)
     every = [
         member for member in every if any(member_id(member) in voter_set.voters for voter_set in cluster.voter_sets)
