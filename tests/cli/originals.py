@@ -5,6 +5,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 
+from requorum.deployments.runnames import HELD
 from requorum.rehearsal import wreck
 from requorum.rehearsal.cluster import Member
 from requorum.rehearsal.gateway import Gateway, NoAnswer
@@ -24,16 +25,15 @@ class Originals:
     def __post_init__(self) -> None:
         self.data, self.configs = self.made.disks(), self.made.configs()
 
-    def changed(self, members: Sequence[Member]) -> list[str]:
-        """What is not where and as it was."""
+    def changed(self, members: Sequence[Member], *, held: bool = False) -> list[str]:
+        """What is not where and as it was. ``held``: a partial rollback may keep the configuration behind its fence."""
         found = []
         for member in members:
             if wreck.fingerprint(member.data_dir) != self.data[member.name]:
                 found.append(f"the data of {member.name}")
-            if (
-                not member.config.exists()
-                or (member.config.read_text(), member.config.stat().st_mode) != self.configs[member.name]
-            ):
+            aside = member.config.parent.glob(f"{member.config.name}.requorum-*{HELD}") if held else ()
+            config = next(iter(aside), member.config)
+            if not config.exists() or (config.read_text(), config.stat().st_mode) != self.configs[member.name]:
                 found.append(f"the configuration of {member.name}")
             if (member.folder / "data.requorum" / "lock.json").exists():
                 found.append(f"the lock of {member.name}")

@@ -286,9 +286,8 @@ def test_a_way_out(
         assert len(serving(stage.made.members)) >= 2, f"{typist.typed}\n{ended.out}"
         return
     whole = ended.code == 0
-    assert stage.originals.changed([member for member in stage.made.members if whole or member != sick]) == [], (
-        typist.typed
-    )
+    done = [member for member in stage.made.members if whole or member != sick]
+    assert stage.originals.changed(done, held=not whole and kind == "start as is") == [], typist.typed
     if not whole:
         assert f"{sick.name}: " in ended.out
         well_again(stage, sick)

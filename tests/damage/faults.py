@@ -215,7 +215,8 @@ def _judged(scene: Scene, operator: Operator, ended: Ended) -> Iterator[tuple[st
     last = operator.typed[-1]
     if last.startswith("rollback"):
         left = [member for member in scene.dead if f"{member.name}: " in ended.out]
-        if changed := scene.before.changed([member for member in scene.dead if member not in left]):
+        done = [member for member in scene.dead if member not in left]
+        if changed := scene.before.changed(done, held=bool(left)):
             yield "false_exit_codes", f"{last} ended with {ended.code}, and not as they were are {', '.join(changed)}"
         if ended.code == 3:  # "there the same command does it later"
             mended(scene)

@@ -79,6 +79,8 @@ def rollback(
     )
     if done.bring_back and again:
         done = replace(done, bring_back=f"{done.bring_back} {shlex.join(again)}")
+    if done.go_on and again:
+        done = replace(done, go_on=f"{done.go_on} {shlex.join(again)}")
     if options.for_programs(output):
         render.data(done, output)
     else:

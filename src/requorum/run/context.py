@@ -34,7 +34,8 @@ class Context:
     brought them. ``behind`` are runs that follow this one at once, and bring back what both have stopped. ``waiting``: since when
     threads of etcd wait for their disk (:mod:`requorum.run.hanging`). ``deadline``: when a shutdown must have stopped etcd, on
     the monotonic clock. ``read_ahead``: what was read of the members' dbs while the source was built. ``copies``: what
-    this machine holds of hosts without Python (:mod:`requorum.run.mirrors`).
+    this machine holds of hosts without Python (:mod:`requorum.run.mirrors`). ``holder``: the name of the fence under which a
+    rollback leaves etcd, instead of starting it.
     """
 
     journal: Journal
@@ -49,6 +50,7 @@ class Context:
     epoch: int = 1
     deadline: float = math.inf
     behind: tuple[str, ...] = ()
+    holder: str = ""
     saving: "list[Future[None]]" = field(default_factory=list)
     read_ahead: list[Ahead] = field(default_factory=list)
     copies: Copies = field(default_factory=Copies)

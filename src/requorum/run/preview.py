@@ -1,11 +1,12 @@
 """List what a rollback would do on each host, from the steps that it would undo. Changes nothing."""
 
+import contextlib
 from collections.abc import Iterator
 from dataclasses import dataclass
 from typing import Literal
 
 from requorum.procedures.values import PlanHost, PlanMember, Step, host_of, images_of, parts_of
-from requorum.run import holdings, kinds, rollback
+from requorum.run import holdings, kinds, rollback, strays
 from requorum.run.context import Context
 
 Verb = Literal["stop", "move", "restore", "start", "remove", "unpin", "unlock", "undo"]
@@ -29,17 +30,19 @@ def actions(context: Context) -> tuple[Action, ...]:
     steps = [step for _, some in rollback.pending(plan, journal) for step in some]
     every = [
         *(action for step in steps for action in _of_step(context, step)),
+        *_released(context),
         *(Action(host=member.host, action="unlock", what=member.name) for member in rollback.open_members(journal)),
     ]
     return tuple(action for action in every if action.host not in journal.absent)
 
 
-def skipped_hosts(context: Context) -> dict[str, str]:
-    """Return the absent hosts on which something is left to undo, each with the reason."""
-    journal, plan = context.journal, context.plan
-    owed = {host_of(plan, step) for _, steps in rollback.pending(plan, journal) for step in steps}
-    owed |= {member.host for member in rollback.open_members(journal)}
-    return {host: why for host, why in journal.absent.items() if host in owed}
+def _released(context: Context) -> Iterator[Action]:
+    """The end of a hold that an earlier, partial rollback began."""
+    journal = context.journal
+    for member in () if strays.among(journal, journal.absent) else strays.to_release(journal):
+        with contextlib.suppress(*holdings.UNREADABLE):
+            if member.host not in journal.absent and strays.is_held(context, member):
+                yield from _unfenced(context, member)
 
 
 def _of_step(context: Context, step: Step) -> Iterator[Action]:
@@ -48,7 +51,8 @@ def _of_step(context: Context, step: Step) -> Iterator[Action]:
     if step.kind in ("start services", "stop services"):
         yield from _services(host, start=step.kind == "stop services")
     elif step.kind == "pin images":
-        yield Action(host=host.name, action="unpin", what=", ".join(images_of(plan, host)))
+        if not strays.among(context.journal, context.journal.absent):
+            yield Action(host=host.name, action="unpin", what=", ".join(images_of(plan, host)))
     elif step.kind == "add learner":
         yield Action(host="", action="remove", what=f"the new member {plan.replaced.name}")
     elif step.kind == "fence":
@@ -83,6 +87,9 @@ def _data(context: Context, step: Step, member: PlanMember) -> Iterator[Action]:
 
 
 def _unfenced(context: Context, member: PlanMember) -> Iterator[Action]:
+    if strays.among(context.journal, context.journal.absent):
+        yield Action(host=member.host, action="restore", what="etcd's configuration; etcd stays fenced")
+        return
     yield Action(host=member.host, action="restore", what="etcd's configuration")
     removed = any(step.kind == "remove member" for step in context.begun())
     if member.was_running and not member.deployment.fenced_by and not removed:

@@ -5,6 +5,7 @@ and is done when the rollback is typed again.
 """
 
 from collections.abc import Iterator
+from dataclasses import replace
 from typing import Any
 
 import anyio
@@ -12,7 +13,7 @@ import anyio.to_thread
 
 from requorum.errors import Locked, Refused, RequorumError, StoppedMidway, UsageError
 from requorum.procedures.values import Plan, PlanMember, Step, StepKind, host_of, target_of
-from requorum.run import alive, execute, kinds, lock, membership, mirrors, wayout
+from requorum.run import alive, execute, kinds, lock, membership, mirrors, strays, wayout
 from requorum.run import journal as journals
 from requorum.run.context import Context
 from requorum.run.journal import Journal
@@ -48,34 +49,16 @@ async def roll_back(context: Context, progress: execute.Progress) -> tuple[int, 
     the reason."""
     journal, plan = context.journal, context.plan
     gate(context)
-    owed = {host_of(plan, step) for _, steps in pending(plan, journal) for step in steps}
-    owed |= {member.host for member in open_members(journal)}
-    left = {host: why for host, why in journal.absent.items() if host in owed}
+    left = skipped_hosts(journal)
     inherited = [member.name for member in _there(journal, left) if _lock(context, member, left)]
     journal.write(journals.ROLLING_BACK)
     mirrors.remove(plan)
-    undone = 0
-    for kind, steps in pending(plan, journal):
-        possible = [step for step in steps if host_of(plan, step) not in left]
-        if not possible:
-            continue
-        if kind.kind == "fence":
-            _gate_living(context, left)
-        if context.interrupted():
-            raise execute.interruption(journal)
-        progress.phase(0, 0, kind.undoing)
-        failures = await _undo_all(context, kind, possible, progress)
-        for step, err in failures:
-            host = host_of(plan, step) or CLUSTER
-            left[host] = _reason(err).removeprefix(f"{host}: ")
-        undone += len(possible) - len(failures)
+    undone = await _undo_pending(context, progress, left)
+    if not strays.among(journal, left) and (held := strays.to_release(journal)):
+        _release(context, held, left)
+        undone += await _undo_pending(context, progress, left)
     for member in _there(journal, left):
         _unlock(context, member, left, inherited=member.name in inherited)
-    for member in _may_start_alone(context, left):
-        left[member.host] += (
-            "; its etcd is not fenced, and would start with the newer data as a member of this same cluster: keep it from "
-            "starting, or from reaching the others, until this rollback is finished"
-        )
     if not left:
         journal.write(journals.ROLLED_BACK)
     elif len(open_members(journal)) == len(plan.members):
@@ -85,6 +68,51 @@ async def roll_back(context: Context, progress: execute.Progress) -> tuple[int, 
             hint=wayout.hint(journal),
         )
     return undone, left
+
+
+def skipped_hosts(journal: Journal) -> dict[str, str]:
+    """Return the absent hosts on which something is left to undo, each with the reason."""
+    owed = {host_of(journal.plan, step) for _, steps in pending(journal.plan, journal) for step in steps}
+    owed |= {member.host for member in (*open_members(journal), *strays.to_release(journal))}
+    return {host: why for host, why in journal.absent.items() if host in owed}
+
+
+async def _undo_pending(context: Context, progress: execute.Progress, left: dict[str, str]) -> int:
+    """Undo what is pending on the hosts that are not ``left``, and add those that fail. Returns how many steps were undone."""
+    journal, plan, undone = context.journal, context.plan, 0
+    for kind, steps in pending(plan, journal):
+        possible = [step for step in steps if host_of(plan, step) not in left]
+        if kind.kind == "pin images":  # kubelet must not delete the image of a pod that stays fenced
+            held = {member.host for member in strays.to_release(journal)}
+            possible = [step for step in possible if step.host not in held]
+        if not possible:
+            continue
+        if kind.kind == "fence":
+            _gate_living(context, left)
+            if strays.among(journal, left):
+                strays.begin_hold(journal)
+                context = replace(context, holder=strays.fence_name(journal))
+        if context.interrupted():
+            raise execute.interruption(journal)
+        progress.phase(0, 0, kind.undoing)
+        failures = await _undo_all(context, kind, possible, progress)
+        for step, err in failures:
+            _leave(left, host_of(plan, step) or CLUSTER, err)
+        undone += len(possible) - len(failures)
+    return undone
+
+
+def _release(context: Context, held: list[PlanMember], left: dict[str, str]) -> None:
+    for member in held:
+        try:
+            if member.host not in left:
+                strays.release(context, member, locked=member in open_members(context.journal))
+        except (RequorumError, OSError) as err:
+            _leave(left, member.host, err)
+
+
+def _leave(left: dict[str, str], host: str, err: Exception) -> None:
+    left[host] = _reason(err).removeprefix(f"{host}: ")
 
 
 def _reason(err: Exception) -> str:
@@ -135,15 +163,6 @@ def _unlock(context: Context, member: PlanMember, left: dict[str, str], *, inher
         context.journal.write(journals.UNDONE, _lock_of(context.journal, member), member.name)
     except (RequorumError, OSError) as err:
         left[member.host] = execute.text_of(err)
-
-
-def _may_start_alone(context: Context, left: dict[str, str]) -> list[PlanMember]:
-    """Return the members that a start as is has unfenced, and that this rollback could not fence again."""
-    unfenced = {
-        step.member for step in context.begun() if step.kind == "configure" and step.id not in context.journal.undone
-    }
-    members = context.plan.members if context.plan.kind == "start as is" else ()
-    return [member for member in members if member.host in left and member.name in unfenced]
 
 
 def _gate_living(context: Context, left: dict[str, str]) -> None:

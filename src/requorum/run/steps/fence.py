@@ -39,7 +39,11 @@ def do(context: Context, member: PlanMember) -> Fenced:
 
 
 def undo(context: Context, member: PlanMember) -> None:
-    """Put the member's own configuration back; start etcd again if it ran before the run, and may.
+    put_back(context, member, context.plan.run)
+
+
+def put_back(context: Context, member: PlanMember, fence: str) -> None:
+    """Replace the fence of this name by the member's own configuration; start etcd again if it ran before the run, and may.
 
     A member that somebody had fenced before the run is as it was found: it stays fenced, and the configuration never passes
     through where something could start it. One that was removed from its cluster is not started either: nobody knows it any
@@ -47,8 +51,9 @@ def undo(context: Context, member: PlanMember) -> None:
     """
     kind, host, run = kinds.of(member.deployment), context.host(member), context.plan.run
     removed = any(step.kind == "remove member" and step.id in context.journal.begun for step in context.steps())
-    holder = member.deployment.fenced_by or (f"{BY_HAND}{run}" if removed and kind.STARTS_AT_ONCE else "")
-    kind.put_back(host, member.deployment, run, holder)
+    holder = context.holder or member.deployment.fenced_by
+    holder = holder or (f"{BY_HAND}{run}" if removed and kind.STARTS_AT_ONCE else "")
+    kind.put_back(host, member.deployment, fence, holder)
     if member.was_running and not holder and not removed and not host.call(processes.holders_of, folders_of(member)):
         kind.start(host, member.deployment, Path(context.tools(member).etcd))
         if any(other.config.corrupt_check for other in context.plan.members):

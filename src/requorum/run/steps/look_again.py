@@ -17,7 +17,7 @@ from requorum.hosts.connection import Connections
 from requorum.inventory.inventory import Host, Inventory
 from requorum.procedures import inforce, names
 from requorum.procedures.inforce import LastLook
-from requorum.procedures.make import make_plan
+from requorum.procedures.make import holding_run, make_plan
 from requorum.procedures.values import Plan
 from requorum.procedures.weaker import weaker
 from requorum.procedures.without import without
@@ -118,6 +118,7 @@ def plan_now(agreed: Plan, survey: Survey, verdict: Verdict) -> Plan:
         without=[member.name for member in agreed.only_read],
         source_id=wanted if keeps else "",
         named=agreed.named and keeps,
+        held=holding_run(member.deployment for member in agreed.members),
     )
     named = {reason.key: reason for reason in reasons_of(agreed) if reason.code in ("member-off", "member-dropped")}
     kept = [
