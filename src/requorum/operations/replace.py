@@ -3,21 +3,30 @@
 from collections.abc import Sequence
 
 from requorum.operations import plan as plans
-from requorum.operations import recover
+from requorum.operations import recover, rollback
 from requorum.operations import survey as surveys
+from requorum.operations.blockers import Blockers
 from requorum.operations.hosts import World
 from requorum.operations.operator import Operator
 from requorum.procedures import names
 from requorum.procedures.replace import member_named, replace_plan, serves
 from requorum.reports.plan import Planned
 from requorum.reports.runs import Recovery
+from requorum.reports.survey import SurveyAndVerdict
 from requorum.run import alive, runbook
 from requorum.survey.evidence import LiveEvidence
 
 
 def plan_replacement(world: World, name: str, *, on: str = "", powered_off: Sequence[str] = ()) -> Planned:
     """What would be done to replace a member; ``on`` is another host of the inventory that takes its place (empty: its own)."""
-    judged = surveys.judged(surveys.survey_hosts(world, (), powered_off, in_full=False))
+    return _plan(world, _survey(world, powered_off), name, on, powered_off)
+
+
+def _survey(world: World, powered_off: Sequence[str]) -> SurveyAndVerdict:
+    return surveys.judged(surveys.survey_hosts(world, (), powered_off, in_full=False))
+
+
+def _plan(world: World, judged: SurveyAndVerdict, name: str, on: str, powered_off: Sequence[str]) -> Planned:
     made = replace_plan(
         judged.survey,
         judged.verdict,
@@ -36,9 +45,29 @@ def plan_replacement(world: World, name: str, *, on: str = "", powered_off: Sequ
 def replace(world: World, name: str, operator: Operator, *, on: str = "", powered_off: Sequence[str] = ()) -> Recovery:
     """Replace a member: a snapshot first, removed, set aside, added as a learner, promoted, compared."""
     operator.gate_presence()
-    planned = plan_replacement(world, name, on=on, powered_off=powered_off)
+    judged = _survey(world, powered_off)
+    if not on and _finish_rollback(world, judged, name, operator, powered_off):
+        judged = _survey(world, powered_off)
+    planned = _plan(world, judged, name, on, powered_off)
     name = member_named(names.of_survey(planned.survey), name, on=on, powered_off=powered_off)
     if any(member.name == name and serves(member) for member in planned.survey.members):
         text = f"{name} still serves. It is STOPPED before the last question, and may not start again on its disk."
         operator.gate(text, planned.plan.cluster)
     return recover.begin(planned, world, operator)
+
+
+def _finish_rollback(
+    world: World, judged: SurveyAndVerdict, name: str, operator: Operator, powered_off: Sequence[str]
+) -> bool:
+    """Finish a rollback that skipped this member's host. Returns whether there was one."""
+    name = member_named(names.of_survey(judged.survey), name, powered_off=powered_off)
+    blockers = Blockers(world, judged)
+    for run in sorted({kept.run for _, kept in blockers.kept_runs()}):
+        if (member := blockers.awaited(run)) and member.name == name:
+            text = (
+                f"The rollback of run {run} skipped {member.host}. It is finished there first: {name} is stopped and fenced, "
+                f"and its old data returns. Nothing is deleted."
+            )
+            operator.gate(text, judged.verdict.cluster)
+            return rollback.finish_fenced(run, world.where, operator)
+    return False
