@@ -14,6 +14,7 @@ from requorum.deployments.config import Setting as Setting
 from requorum.deployments.process.values import ProcessDeployment as ProcessDeployment
 from requorum.deployments.runnames import SHUTDOWN as SHUTDOWN
 from requorum.deployments.runnames import STARTUP as STARTUP
+from requorum.deployments.runnames import held_by as held_by
 from requorum.deployments.runnames import is_power_run as is_power_run
 from requorum.deployments.staticpod.values import ControlPod as ControlPod
 from requorum.deployments.values import BY_HAND as BY_HAND
