@@ -14,6 +14,8 @@ def done(report: Rollback, again: Sequence[str]) -> None:
         screen.say(f"run {report.run} is rolled back, except on:")
         screen.say(*(f"  {part.host}: {part.why}" for part in report.left))
         screen.say("when that is fixed, run:", f"  {shlex.join(['requorum', 'rollback', report.run, *again])}")
+        if report.held:
+            _held(report)
     else:
         screen.say(f"run {report.run} is rolled back; data and configuration are as they were before it")
     if report.running:
@@ -47,6 +49,19 @@ def preview(report: RollbackPreview) -> None:
         screen.say(f"{Count(writes=report.set_aside_writes, exact=report.writes_exact)} would go out of service")
     if report.refusal is not None:
         screen.say(f"the rollback would be refused ({report.refusal.code})")
+
+
+def _held(report: Rollback) -> None:
+    hosts = ", ".join(part.host for part in report.left)
+    screen.say(
+        f"until then etcd stays fenced on {', '.join(report.held)}: the member on {hosts} could start with the newer data, "
+        f"join them, and serve different data"
+    )
+    if report.go_on:
+        screen.say(
+            f"if etcd is certainly off on {hosts}, you can rebuild the others now, with a new cluster id:",
+            f"  {report.go_on}",
+        )
 
 
 def _set_aside(report: Rollback, again: Sequence[str]) -> None:

@@ -6,7 +6,7 @@ import shlex
 import time
 from collections.abc import Collection, Iterator, Sequence
 
-from requorum.deployments.runnames import SHUTDOWN, is_power_run
+from requorum.deployments.runnames import SHUTDOWN, held_by, is_power_run
 from requorum.deployments.values import BY_HAND
 from requorum.inventory.inventory import neighbours
 from requorum.operations.hosts import World
@@ -16,6 +16,8 @@ from requorum.reports.status import Item
 from requorum.reports.survey import SurveyAndVerdict
 from requorum.run import fetch, journal, traces
 from requorum.run.traces import Standing
+from requorum.survey.around_values import Around, FoundRun
+from requorum.survey.evidence import MemberEvidence
 from requorum.verdict import values
 
 
@@ -67,7 +69,7 @@ class Blockers:
 
     def is_unfinished(self, run: str) -> bool:
         """Return whether a run of this cluster is at work, or waits to be resumed or rolled back."""
-        if not run or run.startswith(BY_HAND) or run in self._neighbours:
+        if not run or run.startswith(BY_HAND) or held_by(run) or run in self._neighbours:
             return False
         return self.is_live(run) or not (self.standing(run).ended or self.standing(run).forgotten)
 
@@ -102,8 +104,36 @@ class Blockers:
             # Without Python a host cannot show that the holder's connection is gone.
             unsure = any(lock.needs_take_over and self.world.connections[lock.host].bare for lock in held)
             return self.typed("startup", *["--take-over"] * unsure)
+        if (member := self.awaited(run)) and self._is_followed(run):
+            return self.typed("member", "replace", member.name)
         command = "rollback" if self.standing(run).state == journal.ROLLING_BACK else "resume"
         return self.typed(command, run, *["--take-over"] * any(lock.needs_take_over for lock in held))
+
+    def awaited(self, run: str) -> MemberEvidence | None:
+        """Return the only member that a partial rollback has skipped, if it is down while most others serve.
+
+        The verdict may be undecided then: until the rollback reaches that member, its disk is ahead of theirs.
+        """
+        most_serve = 2 * sum(map(serves, self.survey.members)) > len(self.survey.members)
+        if not most_serve or is_power_run(run) or self.standing(run).state != journal.ROLLING_BACK:
+            return None
+        held = [held for held in self.locks if held.run == run]
+        # A host that was down when the rollback began has no lock, and no record of it.
+        skipped = {host for host, kept in self.kept_runs() if kept.run == run and kept.state != journal.ROLLING_BACK}
+        skipped |= {lock.host for lock in held}
+        if any(lock.needs_take_over for lock in held):
+            return None
+        return next((member for member in self.survey.members if skipped == {member.host} and not serves(member)), None)
+
+    def kept_runs(self) -> list[tuple[str, FoundRun]]:
+        """Return each member's host with each run that keeps files there."""
+        found = [(member.host, member.around) for member in self.survey.members]
+        return [(host, kept) for host, around in found if isinstance(around, Around) for kept in around.runs]
+
+    def _is_followed(self, run: str) -> bool:
+        """Return whether a later run has finished. A skipped member then needs more than the rest of this run's rollback."""
+        later = {kept.run for _, kept in self.kept_runs() if kept.run > run and not is_power_run(kept.run)}
+        return any(self.standing(other).state == journal.FINISHED for other in later)
 
     def releasing(self, run: str, host: str, *, etcd_fenced: bool = False) -> str:
         """Return the command that removes a run's fences, lock and pins from a host."""
@@ -114,6 +144,8 @@ class Blockers:
             return self.typed("fence", "--lift")
         if self.is_unfinished(run):
             return self.finishing(run)
+        if self.is_unfinished(held_by(run)) and self._all_answer() and not self._is_followed(held_by(run)):
+            return self.finishing(held_by(run))
         if is_power_run(run):
             return self.typed("startup")
         down = next((member for member in self.survey.members if member.host == host and not serves(member)), None)
@@ -126,6 +158,9 @@ class Blockers:
         tools = self.world.programs.folder if self.world.programs else ""
         return self.typed(*advice.way_back(self.survey, self.verdict, member, tools))
 
+    def _all_answer(self) -> bool:
+        return not self.verdict.unsurveyed and all(member.reachable for member in self.survey.members)
+
     def typed(self, *words: str) -> str:
         """Return a command line for these hosts."""
         options = [*self.options]
@@ -137,6 +172,8 @@ class Blockers:
         """Return a phrase that says what has become of the run that left something."""
         if run.startswith(BY_HAND):
             return "`requorum fence`"
+        if held_by(run):
+            return f"the partial rollback of run {held_by(run)} (a member with newer data could join)"
         if run in self._neighbours:
             return f"a run of the cluster {self._neighbours[run][0]}"
         if self.is_unfinished(run):

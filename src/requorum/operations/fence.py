@@ -9,7 +9,7 @@ from functools import partial
 from pathlib import Path
 
 from requorum.deployments import controlplane, kinds, kubelet
-from requorum.deployments.runnames import is_power_run
+from requorum.deployments.runnames import held_by, is_power_run
 from requorum.deployments.values import BY_HAND
 from requorum.errors import Locked, Refused, RequorumError, Unreachable, UsageError
 from requorum.hosts import files, units
@@ -209,6 +209,8 @@ def _lift(names: Sequence[str], is_finished: leftovers.IsFinished, connection: C
             raise RequorumError(target.deployment.unknown)
         kind = kinds.of(target.deployment)
         by = kind.fenced_by(connection, target.deployment)
+        if run := held_by(by):
+            raise RequorumError(f"see requorum status; the partial rollback of run {run} keeps it fenced")
         if by and not by.startswith(BY_HAND):
             raise RequorumError(f"it is fenced by run {by}: requorum rollback {shlex.quote(by)}")
         if by:

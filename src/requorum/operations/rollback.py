@@ -1,6 +1,7 @@
 """Put everything back as it was before a run, or show what that would do."""
 
 import contextlib
+import shlex
 import shutil
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
@@ -12,14 +13,14 @@ import anyio
 from requorum.deployments import kinds
 from requorum.deployments.values import BY_HAND
 from requorum.errors import Locked, Refused, RequorumError, UsageError
-from requorum.hosts import files
+from requorum.hosts import files, net
 from requorum.hosts.everywhere import at_once
 from requorum.operations import hosts, recover
 from requorum.operations.hosts import Where
 from requorum.operations.operator import Operator
 from requorum.procedures.values import PlanMember, trees_of, work_of
 from requorum.reports.runs import PartLeft, Refusal, Rollback, RollbackPreview
-from requorum.run import holdings, lock, order, preview, superseded, wayout, writes
+from requorum.run import holdings, lock, order, preview, strays, superseded, wayout, writes
 from requorum.run import journal as journals
 from requorum.run import rollback as rollback_run
 from requorum.run.context import Context
@@ -56,10 +57,33 @@ def roll_back(
             _gate_writes(journal, expected, discard_writes)
         if expected.writes:
             _record(journal, expected, here_only=True)
-        with operator.watch() as watch:
-            context = replace(context, interrupted=watch.interrupted)
-            undone, left = anyio.run(partial(rollback_run.roll_back, context, watch))
-        return _report(context, first, undone, left)
+        return _carry_out(context, operator, first)
+
+
+def finish_fenced(run: str, at: Where, operator: Operator) -> bool:
+    """Finish a rollback that has begun, but leave etcd fenced where it is rolled back now. The caller asks the operator.
+
+    Returns False, and changes nothing, if a later run has superseded the rest.
+    """
+    with recover.opened(run, at) as journal, recover.by_state(journal):
+        if journal.state != journals.ROLLING_BACK:
+            raise UsageError(f"no rollback of run {run} is under way", hint=wayout.hint(journal))
+        context = replace(_context(journal, at, take_over=False), holder=f"{BY_HAND}{run}")
+        try:
+            _gate(context, holdings.current(context))
+        except Refused as err:
+            if err.code != "run-superseded":
+                raise
+            return False
+        _carry_out(context, operator, writes.first_revision(context))
+        return True
+
+
+def _carry_out(context: Context, operator: Operator, first: int) -> Rollback:
+    with operator.watch() as watch:
+        context = replace(context, interrupted=watch.interrupted)
+        undone, left = anyio.run(partial(rollback_run.roll_back, context, watch))
+    return _report(context, first, undone, left)
 
 
 def dry_run(
@@ -87,7 +111,7 @@ def dry_run(
                 actions=preview.actions(context),
                 set_aside_writes=expected.writes,
                 writes_exact=expected.exact,
-                left=_parts_left(preview.skipped_hosts(context)),
+                left=_parts_left(rollback_run.skipped_hosts(journal)),
                 removed=_removed(context),
             )
             if discard_writes is not None:
@@ -214,6 +238,7 @@ def _report(context: Context, first: int, undone: int, left: dict[str, str]) -> 
     if counted.writes or journal.discarded:
         _record(journal, counted)
     running = at_once(partial(_is_running, context), members)
+    held = [member for member in members if left and _is_held(context, member)]
     return Rollback(
         run=context.plan.run,
         undone=undone,
@@ -226,6 +251,8 @@ def _report(context: Context, first: int, undone: int, left: dict[str, str]) -> 
         running=tuple(member.name for member, runs in zip(members, running, strict=True) if runs),
         stopped=tuple(member.name for member, runs in zip(members, running, strict=True) if runs is False),
         fenced_by_hand=tuple(member.name for member in members if _has_manual_fence(context, member)),
+        held=tuple(member.name for member in held),
+        go_on=_recovery_without(journal, left) if 2 * len(held) > len(context.plan.members) else "",
     )
 
 
@@ -238,6 +265,30 @@ def _has_manual_fence(context: Context, member: PlanMember) -> bool:
         return kinds.of(member.deployment).fenced_by(context.host(member), member.deployment) == before
     except holdings.UNREADABLE:
         return False
+
+
+def _is_held(context: Context, member: PlanMember) -> bool:
+    try:
+        return strays.is_held(context, member)
+    except holdings.UNREADABLE:
+        return False
+
+
+def _recovery_without(journal: Journal, left: dict[str, str]) -> str:
+    """Return the command that recovers the cluster without these hosts."""
+    words = ["requorum", "recover"]
+    for member in journal.plan.members:
+        if member.host in left:
+            words += ["--powered-off" if _is_silent(journal, member) else "--without", member.host]
+    return shlex.join(words)
+
+
+def _is_silent(journal: Journal, member: PlanMember) -> bool:
+    host = journal.host_of(member)
+    try:
+        return host is None or not host.call(net.clock)
+    except (RequorumError, OSError):
+        return True
 
 
 def _is_running(context: Context, member: PlanMember) -> bool | None:

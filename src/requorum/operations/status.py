@@ -7,6 +7,7 @@ import typing
 from collections.abc import Collection, Iterator, Sequence
 from dataclasses import dataclass, field
 
+from requorum.deployments.runnames import held_by
 from requorum.deployments.values import BY_HAND
 from requorum.errors import RequorumError, UsageError
 from requorum.hosts import setaside
@@ -140,7 +141,7 @@ def _pins(blockers: Blockers, found: _Found) -> Iterator[Item]:
 
 def _files(blockers: Blockers, found: _Found) -> Iterator[Item]:
     for run, entries in found.entries.items():
-        if run.startswith(BY_HAND):
+        if run.startswith(BY_HAND) or held_by(run):
             continue  # a plain process is fenced by renaming its configuration, and that fence is listed already
         groups: dict[tuple[ItemKind, str], list[Entry]] = {}
         for entry in entries:

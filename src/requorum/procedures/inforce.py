@@ -51,6 +51,8 @@ class Decision:
     weaker: tuple[str, ...] = ()
     witnesses: tuple[str, ...] = ()
     rolled_back_writes: tuple[RolledBackWrites, ...] = ()
+    spares: tuple[str, ...] = ()
+    highest: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -85,6 +87,8 @@ def decision(agreed: Plan, now: Plan, weaker: tuple[str, ...] = (), witnesses: t
         rolled_back_writes=now.rolled_back_writes,
         unproven=now.unproven,
         first=now.first,
+        spares=now.spares,
+        highest=now.highest,
         roles=tuple(
             Role(member=member.name, role=member.role, why=member.why, rejoins=member.rejoins)
             for member in (*now.members, *left_out)
@@ -130,6 +134,8 @@ def decided_on(agreed: Plan, decided: Decision) -> Plan:
         rolled_back_writes=decided.rolled_back_writes,
         unproven=decided.unproven,
         first=decided.first,
+        spares=decided.spares,
+        highest=decided.highest,
         dangers=decided.dangers,
         danger_findings=decided.danger_findings,
         named=decided.named,

@@ -1,7 +1,7 @@
 """From a verdict to a plan. The order of the phases is the promise: nothing destructive before everything is known."""
 
 import shlex
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import replace
 
 from requorum.errors import Refused
@@ -10,7 +10,17 @@ from requorum.procedures import gates, names, rejoining
 from requorum.procedures.values import Phase, Plan, PlanHost, PlanMember, Step, StepKind, images_of
 from requorum.reasons import Reason, add_warnings, reasons_of, with_warnings
 from requorum.survey.around_values import Around
-from requorum.survey.evidence import Binaries, DbEvidence, MemberConfig, MemberEvidence, Place, Survey, Unknown
+from requorum.survey.evidence import (
+    Binaries,
+    DbEvidence,
+    Deployment,
+    MemberConfig,
+    MemberEvidence,
+    Place,
+    Survey,
+    Unknown,
+    held_by,
+)
 from requorum.verdict import around, poweroff, rolled_back, values, versions
 from requorum.verdict.basis import start_loss
 from requorum.verdict.identity import identities, member_id
@@ -33,13 +43,22 @@ def make_plan(
     without: Sequence[str] = (),
     source_id: str = "",
     named: bool | None = None,
+    held: str = "",
 ) -> Plan:
     """The plan for a verdict, from its best source unless another is named. In the place of members ``without`` which it is to
     be carried out nothing is done; what their disks hold counts.
 
     ``named``: it was the operator who named the source (the default where there is one). Raises Refused when a safety gate
     forbids it, NoSource when there is nothing to rebuild from.
+
+    Members that a partial rollback holds are rebuilt, never started as they are. ``held`` names that rollback's run once this
+    run has taken its fences over.
     """
+    held = held or holding_run(member.deployment for member in survey.members)
+    held = held if verdict.kind == values.START_AS_IS else ""
+    if held and not source_id:
+        gates.pass_all(survey, replace(verdict, kind=values.REBUILD), powered_off, without=without)
+        source_id, named = gates.choose(survey, verdict, "", powered_off).id, False
     gates.pass_all(survey, verdict, powered_off, source_id, without)
     only_read = tuple(
         planned_member(member, "leave fenced", _why_out(member), survey, tools, run)
@@ -49,6 +68,13 @@ def make_plan(
     off = _voters_off(survey, verdict)
     survey = replace(survey, members=tuple(member for member in survey.members if member.name not in without))
     plan = _made(survey, verdict, run, tools, powered_off, source_id, named, off)
+    if held:
+        text = (
+            f"the members are rebuilt with a new cluster id, not started as they are: a member that the rollback of run "
+            f"{held} did not reach could otherwise join them with different data"
+        )
+        plan = replace(plan, summary=f"rebuild from {source_id}")
+        plan = add_warnings(plan, Reason(code="rebuilt-after-rollback", text=text))
     left = tuple(
         Reason(
             code="member-excluded",
@@ -74,6 +100,12 @@ def _voters_off(survey: Survey, verdict: Verdict) -> dict[str, str]:
         return {}
     known = names.of_survey(survey)
     return {voter: known.label(voter) for voter in verdict.unsurveyed}
+
+
+def holding_run(deployments: Iterable[Deployment | Unknown]) -> str:
+    """Return the run whose partial rollback keeps one of these fenced, or an empty string."""
+    runs = (held_by(deployment.fenced_by) for deployment in deployments if not isinstance(deployment, Unknown))
+    return next(filter(None, runs), "")
 
 
 def _without_python(survey: Survey, members: Sequence[PlanMember]) -> tuple[str, ...]:
@@ -210,6 +242,8 @@ def _start_plan(
         plan,
         kind="start as is",
         first=verdict.start.first,
+        spares=verdict.start.spares,
+        highest=verdict.start.highest,
         least_revision=verdict.start.revision,
         loss_at_most=start_loss(verdict.basis).at_most,
         rolled_back_writes=rolled_back.not_in(survey, None),

@@ -181,7 +181,8 @@ class Plan:
     ``least_revision`` is where the cluster must stand at the end; ``warnings`` make a finished run end with exit 3.
     A replacement removes the member with the id ``replaces`` (0: it is none any more) and starts the new one with
     ``joins`` as its initial cluster. ``source_on`` is the member on whose host the source is built, ``first`` are the
-    members that a start as is begins with.
+    members that a start as is begins with. ``spares`` can take the place of one of those whose host is lost, as long as one of
+    ``highest``, which hold the highest log, is among them.
 
     ``only_read`` are members in whose place nothing is done, whatever their role: what their disks hold counts.
 
@@ -238,6 +239,8 @@ class Plan:
     earlier_runs: tuple[str, ...] = ()
     without_python: tuple[str, ...] = ()
     rolled_back_writes: tuple[RolledBackWrites, ...] = ()
+    spares: tuple[str, ...] = ()
+    highest: tuple[str, ...] = ()
 
     @property
     def switches(self) -> bool:

@@ -79,6 +79,9 @@ class Rollback:
     ``set_aside_writes`` is an estimate, and 0 means unknown. ``running`` and ``stopped`` are the members with and without an etcd
     process at the end; nothing checks their health. ``fenced_by_hand`` are the members that have the fence again which
     ``requorum fence`` had set before the run.
+
+    ``held`` are members that stay fenced, because one on a host that is ``left`` could start with the newer data and join them.
+    ``go_on`` is the command that recovers them without that host, or empty if they are too few.
     """
 
     schema: str = "requorum/Rollback/v1"
@@ -93,6 +96,8 @@ class Rollback:
     running: tuple[str, ...] = ()
     stopped: tuple[str, ...] = ()
     fenced_by_hand: tuple[str, ...] = ()
+    held: tuple[str, ...] = ()
+    go_on: str = ""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -190,12 +190,17 @@ class StartAsIs:
 
     ``first`` are started before the rest: a bare majority with the holder of the highest log in it, so that nobody with
     a lower one can be elected. ``revision`` is the least at which the cluster must stand afterwards.
+
+    ``spares`` can take the place of one of the first, best log first, as long as one of ``highest`` is among them: those hold
+    the highest log. Both are empty while the voters are being changed.
     """
 
     members: tuple[str, ...]
     first: tuple[str, ...]
     left_behind: tuple[LeftBehind, ...]
     revision: int
+    spares: tuple[str, ...] = ()
+    highest: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
