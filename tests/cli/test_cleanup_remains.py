@@ -74,7 +74,7 @@ def test_a_fence_keeps_the_files_and_a_lift_says_what_it_released(requorum, thre
     assert row["command"] in commands(requorum, three)
     shown = requorum("fence", "--lift", "--run", RUN, *where, code=3).out
     assert row["command"] in shown
-    assert [line.split()[1] for line in shown.splitlines() if line.split()[0] == row["host"]] == ["kept"]
+    assert f"{row['host']}: kept: " in shown
 
 
 @pytest.mark.etcd

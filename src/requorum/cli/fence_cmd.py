@@ -47,10 +47,7 @@ def fence(
     if options.for_programs(output):
         render.data(done, output)
     else:
-        made = render.table("host", "", "what")
-        for row in done.hosts:
-            made.add_row(row.host, _outcome(row), row.what)
-        screen.console().print(made)
+        screen.say(*(f"{row.host}: {_outcome(row)}: {row.what}" for row in done.hosts))
         for row in (row for row in done.hosts if row.command):
             screen.say(f"to bring etcd on {row.host} back, run:", f"  {row.command}")
     if done.failed and len(done.failed) == len(done.hosts):
