@@ -208,6 +208,19 @@ def test_who_is_gone(member: PlanMember, other: Callable[..., Other], change: di
             lock.take(HERE, member, "r1", 1)
 
 
+def test_a_lock_of_the_first_release_is_free_once_its_process_has_ended(member, other):
+    holder = other()
+    assert holder.answer() == "held"
+    old = {key: value for key, value in on_disk(member).items() if key not in ("schema", "pids")}
+    lock.path_of(member).write_text(json.dumps(old))
+    with pytest.raises(Locked):
+        lock.take(HERE, member, "r1", 1)
+    holder.child.kill()
+    holder.child.wait(SECONDS)
+    lock.take(HERE, member, "r1", 1)
+    assert on_disk(member)["pid"] == os.getpid()
+
+
 @pytest.mark.root
 def test_who_lives_in_another_pid_namespace(member: PlanMember, tmp_path: Path) -> None:
     """A run in a container of this machine is not seen from here, and keeps its lock."""

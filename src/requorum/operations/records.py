@@ -14,7 +14,7 @@ from requorum.hosts import files
 from requorum.hosts.connection import Connections
 from requorum.procedures.values import Plan
 from requorum.reports.runs import RunRow
-from requorum.run import hook_journal, rollback
+from requorum.run import formats, hook_journal, rollback
 from requorum.run import journal as journals
 from requorum.run.journal import Journal
 from requorum.state import state_folder
@@ -85,7 +85,9 @@ def close(journal: Journal) -> None:
     hook_journal.remove_output(journal)
     if journal.path.exists():
         os.truncate(journal.path, journal.path.stat().st_size)  # gives back the room that was reserved behind it
-    files.write_durably(journal.folder / "record.json", msgspec.json.encode(row))
+    files.write_durably(
+        journal.folder / "record.json", msgspec.json.encode({"schema": formats.RECORD, **msgspec.to_builtins(row)})
+    )
     folder = state_folder() / "records"
     files.make_dir(folder)
     places = (folder / (f"{row.run}.{number}" if number else row.run) for number in itertools.count())
@@ -119,7 +121,11 @@ def closed() -> tuple[list[RunRow], list[str]]:
     rows, faults = [], []
     for folder in sorted(state_folder().glob("records/*")):
         try:
-            rows.append(decoding.from_json(files.read_file(folder / "record.json"), RunRow))
+            stored = decoding.from_json(files.read_file(folder / "record.json"), dict)
+            formats.require(stored, formats.RECORD, str(folder / "record.json"))
+            rows.append(decoding.from_builtins(stored, RunRow))
+        except UsageError as err:
+            faults.append(err.message)
         except (OSError, ValueError, msgspec.DecodeError) as err:
             faults.append(f"{folder / 'record.json'} cannot be read: {err}")
     return rows, faults

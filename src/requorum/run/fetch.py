@@ -23,8 +23,8 @@ from requorum.hosts.connection import Connection, Connections
 from requorum.hosts.everywhere import at_once
 from requorum.inventory.inventory import Host, Inventory
 from requorum.procedures.values import Plan, PlanHost, PlanMember
+from requorum.run import formats, lock
 from requorum.run import journal as journals
-from requorum.run import lock
 from requorum.survey import at_hand, codec, places
 from requorum.survey.evidence import Place, Unknown
 
@@ -208,7 +208,10 @@ def state_on(connection: Connection, folder: Path) -> str:
     with contextlib.suppress(RequorumError, OSError):
         for line in connection.call(files.read_file, folder / "journal.jsonl").splitlines():
             with contextlib.suppress(ValueError, AttributeError):
-                event = str(json.loads(line).get("event"))
+                entry = json.loads(line)
+                if not formats.matches(entry, formats.JOURNAL):
+                    return ""
+                event = str(entry.get("event"))
                 state = max(state, event, key=_STATES.index) if event in _STATES else state
     return state
 

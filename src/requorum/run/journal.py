@@ -26,6 +26,7 @@ from requorum.hosts.everywhere import at_once
 from requorum.procedures.inforce import Decision, LastLook, in_force
 from requorum.procedures.values import Plan, PlanMember, StepKind, work_of
 from requorum.procedures.without import without
+from requorum.run import formats
 from requorum.run.believed import Line, believed
 from requorum.state import state_folder
 from requorum.survey import codec
@@ -94,7 +95,7 @@ class Journal:
         """
         stamp = datetime.datetime.now(datetime.UTC).isoformat(timespec="milliseconds")
         line = {"at": stamp, "event": event, "step": step, "member": member, "by": operator_here(), **more}
-        raw = json.dumps(line, separators=(",", ":")).encode() + b"\n"
+        raw = _encoded(line)
         try:
             linefile.append_durably(self.path, raw)
         except OSError as err:
@@ -123,7 +124,7 @@ class Journal:
         self._add_to(earlier.run, self.plan.members, line)
 
     def _add_to(self, run: str, members: Sequence[PlanMember], line: Line) -> None:
-        raw = json.dumps(line, separators=(",", ":")).encode() + b"\n"
+        raw = _encoded(line)
         for member in members:
             if host := self.host_of(member):
                 host.call(linefile.append_if_there, _beside(member, run), raw)
@@ -201,6 +202,11 @@ class Journal:
         """What the last look decided; None before it, and in a run of a version that did not write it down."""
         seen = self.result("look again", "", LastLook)
         return seen.decision if seen is not None else None
+
+
+def _encoded(line: Line) -> bytes:
+    """Each line names its schema, because several releases may append to one journal."""
+    return json.dumps({**line, "schema": formats.JOURNAL}, separators=(",", ":")).encode() + b"\n"
 
 
 def _typed(written: Any, of: type[R], step: str) -> R:
@@ -345,8 +351,11 @@ def _parsed(raw: bytes, path: str, number: int) -> Line:
         line = json.loads(raw)
     except (ValueError, RecursionError):
         line = None
-    if isinstance(line, dict) and all(isinstance(line.get(key), str) for key in ("at", "event", "step")):
-        return line
+    if isinstance(line, dict):
+        formats.require(line, formats.JOURNAL, f"line {number} of {path}")
+        line.pop("schema", None)  # copies of a line are compared, whichever release wrote them
+        if all(isinstance(line.get(key), str) for key in ("at", "event", "step")):
+            return line
     file = path.rpartition(":")[2]
     raise UsageError(
         f"{path}: line {number} is no line of a journal",

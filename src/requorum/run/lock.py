@@ -22,7 +22,7 @@ from requorum.errors import Locked, RequorumError
 from requorum.hosts import busy, files, processes
 from requorum.hosts.connection import Connection
 from requorum.procedures.values import PlanMember
-from requorum.run import journal
+from requorum.run import formats, journal
 
 _LOOK = "find out whether a run is in progress (requorum status); if none is, remove that file and try again"
 
@@ -40,6 +40,7 @@ class ShuttingDown(Locked):
 def me(run: str, epoch: int) -> dict[str, Any]:
     """What this process writes into a lock."""
     return {
+        "schema": formats.LOCK,
         "run": run,
         "epoch": epoch,
         "holder": f"{getpass.getuser()}@{socket.gethostname()}",
@@ -88,18 +89,26 @@ def _pids() -> str:
 
 
 def _is_visible(lock: dict[str, Any]) -> bool:
-    """Return whether the holder's process could be seen from here."""
-    return bool(_by_this_machine(lock) and _pids() and lock.get("pids") == _pids())
+    """Return whether the holder's process could be seen from here.
+
+    0.1.0 recorded no pid namespace. Its locks are judged as it judged them, by the machine alone.
+    """
+    return bool(_by_this_machine(lock) and _pids() and lock.get("pids", _pids()) == _pids())
 
 
 def is_live(host: Connection, path: Path, held: dict[str, Any]) -> bool:
     """Return whether the holder of the lock at ``path`` is seen at work: as a process here, or by its connection to the host."""
     if _is_visible(held):
-        return not is_gone(held)
+        return not _gone(held)
     return bool(host.call(processes.holders_of, [path.parent]))
 
 
-def is_gone(lock: dict[str, Any]) -> bool:
+def needs_take_over(held: dict[str, Any]) -> bool:
+    """Return whether the run that holds a lock can be continued only with ``--take-over``."""
+    return not _gone(held)
+
+
+def _gone(lock: dict[str, Any]) -> bool:
     """Whether the holder certainly does not run any more."""
     if not _is_visible(lock):
         return False
@@ -133,6 +142,8 @@ def read_at(host: Connection, path: Path) -> dict[str, Any]:
         return {}
     except (OSError, ValueError, RecursionError) as err:
         raise RequorumError(f"the lock {path} cannot be read: {err}", hint=_LOOK) from err
+    if isinstance(data, dict):
+        formats.require(data, formats.LOCK, f"the lock {path} on {host.name}")
     if not isinstance(data, dict) or not isinstance(data.get("run"), str) or not isinstance(data.get("pid"), int):
         raise RequorumError(f"the lock {path} says nothing that can be understood", hint=_LOOK)
     return data
@@ -191,7 +202,7 @@ def abandoned(host: Connection, member: PlanMember, held: dict[str, Any]) -> boo
     alone = not host.bare and host.call(busy.hold, _busy(member)) is None
     if alone:
         act_alone(host, member)
-    return alone or is_gone(held)
+    return alone or _gone(held)
 
 
 def _busy(member: PlanMember) -> str:
@@ -201,7 +212,7 @@ def _busy(member: PlanMember) -> str:
 def gate_free(host: Connection, member: PlanMember, run: str) -> None:
     """Raise Locked where another run of this machine is at work on a member; a lock that some run left behind is none."""
     held = read(host, member)
-    if held and held.get("run") != run and _by_this_machine(held) and not is_gone(held):
+    if held and held.get("run") != run and _by_this_machine(held) and not _gone(held):
         raise of_another(host, member, held)
 
 
@@ -221,7 +232,7 @@ def act_alone(host: Connection, member: PlanMember) -> None:
 
 def _gate_own(held: dict[str, Any], run: str, *, take_over: bool, command: str) -> None:
     """Raise Locked where another process of the same run may live."""
-    if not (take_over or is_gone(held)):
+    if needs_take_over(held) and not take_over:
         raise Locked(
             f"run {run} is held by {held.get('holder')} (pid {held.get('pid')}, epoch {held.get('epoch')})",
             hint=f"if that process is certainly gone: requorum {command} {run} --take-over",

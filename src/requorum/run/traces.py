@@ -115,7 +115,7 @@ def _lock(connection: Connection, place: Place) -> Lock | None:
             run=held["run"],
             holder=str(held.get("holder")),
             live=lock.is_live(connection, path, held),
-            needs_take_over=not lock.is_gone(held),
+            needs_take_over=lock.needs_take_over(held),
         )
     except (RequorumError, OSError) as err:
         return Lock(host=connection.name, path=str(path), fault=str(err))

@@ -1,0 +1,23 @@
+"""The schema names of the files that a run keeps. A file or journal line without a name is version 1."""
+
+from collections.abc import Mapping
+
+from requorum.errors import UsageError
+
+JOURNAL = "requorum/Journal/v1"
+LOCK = "requorum/Lock/v1"
+RECORD = "requorum/RunRecord/v1"
+
+
+def matches(document: Mapping[str, object], schema: str) -> bool:
+    """Return whether a stored document has this schema."""
+    return document.get("schema", f"{schema.rpartition('/')[0]}/v1") == schema
+
+
+def require(document: Mapping[str, object], schema: str, where: str) -> None:
+    """Raise UsageError unless a stored document has this schema."""
+    if not matches(document, schema):
+        raise UsageError(
+            f"{where} has the schema {str(document.get('schema'))[:80]!r}, but this version reads only {schema}",
+            hint="leave the file as it is, and rerun the command with the release that wrote it or a later one",
+        )

@@ -1,0 +1,61 @@
+"""Journals, locks and records name their schema. Those without one open, and those of a later version are refused."""
+
+import json
+import shutil
+from pathlib import Path
+
+import pytest
+
+from requorum.errors import UsageError
+from requorum.hosts.connection import Here
+from requorum.operations import records
+from requorum.run import fetch, journal, lock
+
+SAVED = Path(__file__).parents[1] / "data" / "saved"
+
+
+@pytest.fixture(params=["0.1.0", "0.2.0"])
+def old_run(request, tmp_path, monkeypatch):
+    monkeypatch.setenv("REQUORUM_STATE_DIR", str(tmp_path))
+    run = json.loads((SAVED / request.param / "plan.json").read_text())["run"]
+    shutil.copytree(SAVED / request.param, tmp_path / "runs" / run)
+    return journal.load(run)
+
+
+def test_an_old_journal_is_continued_with_named_lines(old_run):
+    old_run.write(journal.ROLLING_BACK, here_only=True)
+    first, *_, last = map(json.loads, old_run.path.read_text().splitlines())
+    assert (first.get("schema"), last["schema"]) == (None, "requorum/Journal/v1")
+    reopened = journal.load(old_run.plan.run)
+    assert (reopened.state, reopened.done) == (journal.ROLLING_BACK, old_run.done)
+
+
+def test_a_later_journal_is_refused_and_does_not_count_as_finished(old_run):
+    assert fetch.state_on(Here(), old_run.folder) == journal.FINISHED
+    with old_run.path.open("a") as file:
+        file.write('{"schema": "requorum/Journal/v2"}\n')
+    with pytest.raises(UsageError, match="Journal/v2"):
+        journal.load(old_run.plan.run)
+    assert fetch.state_on(Here(), old_run.folder) == ""
+
+
+def test_a_record_opens_with_and_without_its_schema(old_run, tmp_path):
+    records.close(old_run)
+    (path,) = tmp_path.glob("records/*/record.json")
+    (row,), _ = records.closed()
+    stored = json.loads(path.read_text())
+    assert stored.pop("schema") == "requorum/RunRecord/v1"
+    path.write_text(json.dumps(stored))
+    assert records.closed() == ([row], [])
+    path.write_text(json.dumps(stored | {"schema": "requorum/RunRecord/v2"}))
+    rows, (fault,) = records.closed()
+    assert not rows
+    assert "RunRecord/v2" in fault
+
+
+def test_a_later_lock_is_refused(tmp_path):
+    held = lock.me("r1", 1)
+    assert held["schema"] == "requorum/Lock/v1"
+    (tmp_path / "lock.json").write_text(json.dumps(held | {"schema": "requorum/Lock/v2"}))
+    with pytest.raises(UsageError, match="Lock/v2"):
+        lock.read_at(Here(), tmp_path / "lock.json")
