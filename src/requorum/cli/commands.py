@@ -8,7 +8,7 @@ import click
 from click.shell_completion import CompletionItem
 
 from requorum import __version__, errors
-from requorum.cli import log
+from requorum.cli import log, variables
 
 COMMANDS = {
     "Look (read-only)": {
@@ -77,6 +77,7 @@ class _Commands(click.Group):
         for leaf in command.commands.values() if isinstance(command, click.Group) else [command]:
             if not any(param.name == "verbose" for param in leaf.params):
                 leaf.params += log.options()
+                variables.enable(leaf)
         return command
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:

@@ -1,0 +1,168 @@
+"""What programs may rely on: commands, options, environment variables and the Python API.
+
+``./dev run python -m release.interface`` adds today's interface to the released one. Nothing is ever removed from it.
+"""
+
+import dataclasses
+import inspect
+import json
+import pkgutil
+import typing
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any, TypedDict
+
+import click
+
+from requorum import operations, reports
+from requorum.cli import variables
+from requorum.cli.commands import cli
+
+RELEASED = Path(__file__).with_name("interface.json")
+_MODULES = ("requorum.errors", "requorum.inventory.ansible")
+"""The public modules beside those of ``operations`` and ``reports``."""
+
+
+class Contract(TypedDict):
+    """What a caller may use, and what it must supply."""
+
+    offers: list[str]
+    requires: list[str]
+
+
+Interface = dict[str, Contract]
+"""Keyed by a command (``requorum plan``) or a Python name (``requorum.errors:Locked``)."""
+
+
+def released() -> Interface:
+    """Return all that any release has offered."""
+    interface: Interface = json.loads(RELEASED.read_text())
+    return interface
+
+
+def today(known: Interface) -> Interface:
+    """Return today's interface. The Python names in ``known`` are looked up under their old paths."""
+    interface = {context.command_path: _of_command(context) for context in contexts()}
+    for name in {*_public_names(), *(name for name in known if ":" in name)}:
+        try:
+            value = pkgutil.resolve_name(name)
+        except (ImportError, AttributeError):
+            continue
+        interface[name] = of_callable(value)
+    return interface
+
+
+def broken(old: Interface, new: Interface) -> Iterator[str]:
+    """Yield each change that could break a program written against ``old``."""
+    for name, contract in old.items():
+        if name not in new:
+            yield f"{name} is gone"
+            continue
+        yield from (f"{name} lost {item}" for item in contract["offers"] if item not in new[name]["offers"])
+        yield from (f"{name} now requires {item}" for item in new[name]["requires"] if item not in contract["requires"])
+
+
+def contexts(parent: click.Context | None = None) -> Iterator[click.Context]:
+    """Yield a context for the program and for each of its commands."""
+    parent = parent or click.Context(cli, info_name="requorum", auto_envvar_prefix="REQUORUM")
+    yield parent
+    if isinstance(parent.command, click.Group):
+        for name in parent.command.list_commands(parent):
+            if command := parent.command.get_command(parent, name):
+                yield from contexts(click.Context(command, parent, name))
+
+
+def _of_command(context: click.Context) -> Contract:
+    offers, requires = [], []
+    arguments = [param for param in context.command.params if isinstance(param, click.Argument)]
+    for param in context.command.params:
+        traits = [f"accepts {choice}" for choice in getattr(param.type, "choices", ())]
+        if param.multiple or param.nargs < 0:
+            traits.append("repeats")
+        if param.default and isinstance(param.default, str | int | float | Path):
+            traits.append(f"defaults to {param.default}")
+        if isinstance(param, click.Option):
+            label = next(flag for flag in param.opts if flag.startswith("--"))
+            offers += [flag if param.is_flag else f"{flag} VALUE" for flag in (*param.opts, *param.secondary_opts)]
+            traits += [f"reads {name}" for name in variables.names(param, context)]
+        else:
+            label = f"argument {[argument.name for argument in arguments].index(param.name) + 1}"
+            offers.append(label)
+        offers += [f"{label} {trait}" for trait in traits]
+        if param.required:
+            requires.append(label)
+    return {"offers": sorted(offers), "requires": requires}
+
+
+def of_callable(value: Any) -> Contract:
+    """Describe a function, or a class with its public attributes and methods."""
+    offers, requires = [], []
+    callables = {"": value}
+    if inspect.isclass(value):
+        bases = [base for base in value.__mro__ if base.__module__.startswith(("requorum", value.__module__))]
+        names = {name for base in bases for name in (*vars(base), *inspect.get_annotations(base))}
+        public = sorted(name for name in names if not name.startswith("_"))
+        offers += [f".{name}" for name in public]
+        callables |= {
+            f".{name} ": method for name in public if inspect.isfunction(method := getattr(value, name, None))
+        }
+    for prefix, function in callables.items():
+        for position, param in enumerate(_parameters(function)):
+            if param.kind is not param.POSITIONAL_ONLY:
+                offers.append(f"{prefix}{param.name}=")
+            if param.kind is not param.KEYWORD_ONLY:
+                offers.append(f"{prefix}{param.name}@{position}")
+            if param.default is not param.empty and prefix:
+                offers.append(f"{prefix}{param.name} is optional")
+            if param.default is param.empty and not prefix:
+                requires.append(param.name)
+    return {"offers": sorted(item for item in offers if " self" not in item), "requires": requires}
+
+
+def _parameters(function: Any) -> list[inspect.Parameter]:
+    try:
+        parameters = inspect.signature(function).parameters.values()
+    except ValueError:  # an exception class without a constructor of its own
+        return []
+    return [param for param in parameters if param.kind not in (param.VAR_POSITIONAL, param.VAR_KEYWORD)]
+
+
+def _public_names() -> Iterator[str]:
+    """Yield the public functions and classes, and every type that a report contains."""
+    modules = [
+        module.name
+        for package in (operations, reports)
+        for module in pkgutil.walk_packages(package.__path__, f"{package.__name__}.")
+    ]
+    contained: set[type] = set()
+    for path in (*_MODULES, *modules):
+        module = pkgutil.resolve_name(path)
+        for name, value in vars(module).items():
+            own = getattr(value, "__module__", "") == path or name in getattr(module, "__all__", ())
+            if own and not name.startswith("_") and (inspect.isclass(value) or inspect.isfunction(value)):
+                yield f"{path}:{name}"
+                if path.startswith(reports.__name__):
+                    _collect_types(value, contained)
+    yield from (f"{kind.__module__}:{kind.__name__}" for kind in contained)
+
+
+def _collect_types(hint: Any, found: set[type]) -> None:
+    parts = list(typing.get_args(hint))
+    if inspect.isclass(hint) and dataclasses.is_dataclass(hint) and hint not in found:
+        found.add(hint)
+        parts += typing.get_type_hints(hint).values()
+    for part in parts:
+        _collect_types(part, found)
+
+
+def record() -> None:
+    """Write today's interface down as released, unless it breaks the released one."""
+    interface = today(released())
+    if breaks := list(broken(released(), interface)):
+        raise SystemExit("\n".join(breaks))
+    lines = (f" {json.dumps(name)}: {json.dumps(contract)}" for name, contract in sorted(interface.items()))
+    RELEASED.write_text("{\n" + ",\n".join(lines) + "\n}\n")
+
+
+if __name__ == "__main__":
+    record()

@@ -1,0 +1,73 @@
+"""Programs written against an earlier release keep working."""
+
+import click
+import pytest
+
+from release import interface
+
+CONTEXTS = {context.command_path: context for context in interface.contexts()}
+
+
+def test_the_released_interface_holds_and_is_complete():
+    released = interface.released()
+    today = interface.today(released)
+    assert not list(interface.broken(released, today))
+    assert today == released, "record the additions: ./dev run python -m release.interface"
+
+
+@pytest.mark.parametrize(
+    ("new", "breaks"),
+    [
+        (lambda a, b=1, d=3, *, c=2: None, False),
+        (lambda a=0, b=1, c=2: None, False),
+        (lambda a, b=1: None, True),
+        (lambda a, b, *, c=2: None, True),
+        (lambda a, d=3, b=1, *, c=2: None, True),
+        (lambda z, b=1, *, c=2: None, True),
+    ],
+    ids=["added", "relaxed", "removed", "required", "moved", "renamed"],
+)
+def test_a_changed_signature_is_judged(new, breaks):
+    old = interface.of_callable(lambda a, b=1, *, c=2: None)
+    assert bool(list(interface.broken({"f": old}, {"f": interface.of_callable(new)}))) == breaks
+
+
+def test_a_removed_name_is_a_break():
+    old = {"requorum.errors:Removed": {"offers": [], "requires": []}}
+    assert list(interface.broken(old, interface.today(old))) == ["requorum.errors:Removed is gone"]
+
+
+def options_set(command):
+    """Return the value that the environment gives each option of a command, by its flags."""
+    context = CONTEXTS[command]
+    values = {tuple(param.opts): param.resolve_envvar_value(context) for param in context.command.params}
+    return {flags: value for flags, value in values.items() if value}
+
+
+def test_each_documented_variable_sets_its_option_and_no_other(monkeypatch):
+    cases = [
+        (command, tuple(param.opts), flag)
+        for command, context in CONTEXTS.items()
+        for param in context.command.params
+        for flag in param.opts
+        if isinstance(param, click.Option) and flag.startswith("--")
+    ]
+    assert len(cases) > 300
+    for command, flags, flag in cases:
+        with monkeypatch.context() as patch:
+            patch.setenv(f"{command} {flag[2:]}".upper().replace(" ", "_").replace("-", "_"), "1")
+            assert options_set(command) == {flags: "1"}
+
+
+@pytest.mark.parametrize("command", ["plan", "recover", "rebuild"])
+def test_the_former_source_variable_works_and_yields_to_the_documented_one(command, monkeypatch):
+    monkeypatch.setenv(f"REQUORUM_{command.upper()}_SOURCE_ID", "m1: db + own log")
+    assert options_set(f"requorum {command}") == {("--source",): "m1: db + own log"}
+    monkeypatch.setenv(f"REQUORUM_{command.upper()}_SOURCE", "new")
+    assert options_set(f"requorum {command}") == {("--source",): "new"}
+
+
+def test_the_inventory_of_a_command_overrides_the_shared_one(monkeypatch):
+    monkeypatch.setenv("ANSIBLE_INVENTORY", "shared")
+    monkeypatch.setenv("REQUORUM_SURVEY_INVENTORY", "own")
+    assert options_set("requorum survey") == {("-i", "--inventory"): "own"}
