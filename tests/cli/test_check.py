@@ -64,6 +64,19 @@ def test_ready_without_etcd(requorum: Requorum, three: Cluster) -> None:
     assert three.disks() == before
 
 
+def test_the_released_metrics_keep_their_names_and_labels(requorum, one, tmp_path):
+    requorum("check", "-i", one.inventory, "--textfile", tmp_path / "etcd.prom", code=1, answers=True)
+    metrics = re.sub(r'="[^"]*"', "", (tmp_path / "etcd.prom").read_text())
+    released = {
+        "": ("check_state", "check_timestamp_seconds", "ready_state", "ready_timestamp_seconds"),
+        ",level": ("findings",),
+        ",member": ("member_serving", "db_size_bytes", "db_quota_bytes", "disk_free_bytes"),
+    }
+    for labels, names in released.items():
+        assert all(f"\nrequorum_{name}{{etcd_cluster{labels}}} " in metrics for name in names), metrics
+    assert "# TYPE requorum_certificate_expiry_timestamp_seconds gauge" in metrics
+
+
 @pytest.mark.slow
 def test_prometheus(requorum: Requorum, one: Cluster, tmp_path: Path) -> None:
     """promtool takes the metrics, the rules and the dashboard's queries; with the file of a dead cluster an alert fires."""
