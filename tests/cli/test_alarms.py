@@ -147,7 +147,7 @@ def test_a_rebuild_brings_the_alarm_back(requorum: Requorum, made: Make) -> None
 
 def type_what_it_says(full: Cluster, said: str) -> None:
     """Type the etcdctl commands of a message."""
-    commands = re.findall(r"etcdctl (--endpoints=\S+ [^;.]*?) [;.]", " ".join(said.split()))
+    commands = re.findall(r"`etcdctl (--endpoints=.*?)`", " ".join(said.split()))
     assert commands, said
     for words in commands:
         subprocess.run(

@@ -13,7 +13,9 @@ from .evidence import CLUSTER, IDLE, TOOLS, alive, db, log, member, peers, sound
 
 UNKNOWN = Unknown(code="failed", unknown="not readable")
 RUNNING = replace(IDLE, pids=(42,))
-POD = StaticPodDeployment(image="etcd:3.5.30-0", socket="/run/containerd/containerd.sock")
+POD = StaticPodDeployment(
+    manifest="/manifests/etcd.yaml", image="etcd:3.5.30-0", socket="/run/containerd/containerd.sock"
+)
 KUBELET = Service(unit="kubelet.service", active="active", wanted=True)
 EXPIRED = Certificate(path="/pki/server.crt", not_after=-1)
 HAZARD = Hazard(
@@ -54,7 +56,9 @@ def unreachable(number):
 def host(name, *programs, roles=("etcd",), **fields):
     """Return a host that runs ``programs`` as static pods."""
     pods = tuple(
-        ControlPod(manifest=f"/{program}.yaml", program=program, pod=program, namespace="kube-system", socket="")
+        ControlPod(
+            manifest=f"/manifests/{program}.yaml", program=program, pod=program, namespace="kube-system", socket=""
+        )
         for program in programs
     )
     return HostEvidence(name=name, roles=roles, pods=pods, **fields)

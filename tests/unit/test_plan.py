@@ -143,7 +143,7 @@ class TestWho:
         assert on(plan, "build source") == [plan.source.member] == [plan.source_on]
         assert on(plan, "ship") == [""], "one step ships to all of them at once"
         for name in everyone:
-            assert name == plan.source_on or f"host{name[1:]}:" in commands(plan, "ship", "")
+            assert name == plan.source_on or f"ssh host{name[1:]} " in commands(plan, "ship", "")
         assert kinds(plan).index("restore beside") < kinds(plan).index("ship") < kinds(plan).index("preflight")
         assert {member.role for member in plan.members} == {"restore"}
 

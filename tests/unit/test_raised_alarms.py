@@ -25,7 +25,10 @@ def test_no_space() -> None:
     """Room first, then the alarm: each command as it is typed."""
     text = said((1, 1), (2, 1))
     assert "the alarms NOSPACE of m1, NOSPACE of m2 stand" in text
-    commands = [f"{ETCDCTL} compact 41 ;", f"{ETCDCTL} defrag --cluster ;", f"{ETCDCTL} alarm disarm ."]
+    commands = [
+        f"`{ETCDCTL} --command-timeout=1h {words}`"
+        for words in ("compact --physical 41", "defrag --cluster", "alarm disarm")
+    ]
     assert [text.index(command) for command in commands] == sorted(text.index(command) for command in commands)
 
 

@@ -5,6 +5,7 @@ file, and is told here if it is too old.
 """
 
 import gc
+import os
 import sys
 
 NEEDS = (3, 11)
@@ -19,6 +20,9 @@ if sys.version_info < NEEDS:
 
 def run() -> None:
     """The program. Ctrl-C while it is still being loaded ends it like any other."""
+    if sys.getfilesystemencoding() == "ascii" and "utf8" not in sys._xoptions:
+        # Paths in configuration files are UTF-8, and Python could not open them. The encoding is fixed at its start.
+        os.execv(sys.executable, [sys.executable, "-X", "utf8", *sys.orig_argv[1:]])  # noqa: S606 - the same program
     try:
         from requorum.cli.main import main
     except KeyboardInterrupt:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import sys
 from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -65,14 +64,16 @@ def check(
         metrics.write(textfile, cluster, None)
         if not nagios:
             raise
-        screen.say(f"ETCD UNKNOWN - {err.message}")
+        screen.say(f"ETCD UNKNOWN - {_without_bar(err.message)}")
         return UNKNOWN
     report = checked.report
     following.remember(checked.judged.survey, checked.judged.verdict)
     metrics.write(textfile, cluster, checked)
     if nagios:
         size = max((row.db_size for row in report.rows), default=0)
-        screen.say(f"ETCD {report.state.upper()} - {report.summary} | db_size={size}B revision={report.revision}")
+        screen.say(
+            f"ETCD {report.state.upper()} - {_without_bar(report.summary)} | db_size={size}B revision={report.revision}"
+        )
         return NAGIOS[report.state]
     if options.for_programs(output):
         render.data(report, output)
@@ -81,8 +82,13 @@ def check(
     return CODES[report.state]
 
 
+def _without_bar(text: str) -> str:
+    """Monitoring systems take everything after the first ``|`` for performance data."""
+    return text.replace("|", "¦")
+
+
 def _ready(where: Where, powered_off: tuple[str, ...], output: str) -> int:
-    from requorum.cli import render, render_check
+    from requorum.cli import render, render_check, screen
     from requorum.operations import hosts, ready
 
     with hosts.opened(where, powered_off) as world:
@@ -92,7 +98,7 @@ def _ready(where: Where, powered_off: tuple[str, ...], output: str) -> int:
 
         whole = where if where.hosts else replace(where, inventory_path=world.inventory.path, typed=True)
         text = page.markdown(report, options.again(whole))
-        sys.stdout.write(text if output == "md" else page.html(text))
+        screen.document(text if output == "md" else page.html(text))
     elif options.for_programs(output):
         render.data(report, output)
     else:

@@ -1,9 +1,8 @@
 """The command that leads on from a verdict."""
 
-import shlex
 from collections.abc import Sequence
 
-from requorum import state
+from requorum import shellwords, state
 from requorum.deployments import kinds
 from requorum.procedures import ahead, gates
 from requorum.proof import advice
@@ -14,7 +13,7 @@ from requorum.verdict.values import Verdict
 
 def typed(*words: str) -> str:
     """A command of requorum's, for a shell."""
-    return shlex.join(["requorum", *words])
+    return shellwords.requorum(*words)
 
 
 def on_hosts(survey: Survey, verdict: Verdict, where: Sequence[str], more: Sequence[str] = ()) -> str:
@@ -43,7 +42,7 @@ def is_shut_down(survey: Survey, verdict: Verdict) -> bool:
 def starts(survey: Survey, verdict: Verdict) -> list[str]:
     """What starts each member that the verdict says is merely stopped."""
     return [
-        f"{kinds.by_hand(member.deployment).start(member.deployment)[-1]}   # on {member.host}"
+        f"{kinds.by_hand(member.deployment).start(member.deployment)[-1]}   {shellwords.comment(f'on {member.host}')}"
         for member in survey.members
         if member.name in verdict.startable
         and not isinstance(member.deployment, Unknown)

@@ -87,7 +87,9 @@ def _blocks(report: Ready, where: Sequence[str]) -> Iterator[str]:
     for number, section in enumerate(report.runbook, 1):
         yield f"### {number}. {section.title}"
         for lines in dict.fromkeys(section.commands.values()):
-            yield _code(f"# on {', '.join(host for host, own in section.commands.items() if own == lines)}", *lines)
+            # A paragraph, or Markdown would merge the commands of different hosts into one block.
+            yield f"On {_plain(', '.join(host for host, own in section.commands.items() if own == lines))}:"
+            yield _code(*lines)
 
 
 def _host_rows(hosts: Sequence[ReadyHost]) -> Iterator[str]:

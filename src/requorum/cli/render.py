@@ -1,7 +1,6 @@
 """What is printed: JSON and YAML for programs, tables that fit 80 columns for people."""
 
 import io
-import sys
 from collections.abc import Sequence
 from typing import Any
 
@@ -27,23 +26,23 @@ _COLOURS = {"healthy": "green", "start as is": "green", "rebuild": "yellow", "re
 def data(value: Any, how: str, names: Sequence[str] = ()) -> None:
     """Print a value as JSON or YAML, a part of it, or its ``names``; ids stay numbers, as etcd's own JSON has them."""
     if how == "name":
-        sys.stdout.writelines(f"{screen.printable(name)}\n" for name in names)
+        screen.document("".join(f"{screen.printable(name)}\n" for name in names))
         return
     if how.startswith(options.JSONPATH):
         from requorum.cli import selection
 
-        sys.stdout.write(selection.filled(how.removeprefix(options.JSONPATH), msgspec.to_builtins(value)))
+        screen.document(selection.filled(how.removeprefix(options.JSONPATH), msgspec.to_builtins(value)))
         return
     json = msgspec.json.format(msgspec.json.encode(value), indent=2).decode()
     if how == "json":
-        sys.stdout.write(screen.escaped(json) + "\n")
+        screen.document(screen.escaped(json) + "\n")
         return
     out = io.StringIO()
     yaml = YAML()
     yaml.default_flow_style = False
     yaml.allow_unicode = all(line.isprintable() for line in json.split("\n"))
     yaml.dump(msgspec.to_builtins(value), out)
-    sys.stdout.write(out.getvalue())
+    screen.document(out.getvalue())
 
 
 def table(*columns: str, gap: int = 2) -> Table:

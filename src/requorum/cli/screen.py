@@ -5,6 +5,7 @@ next one, marks that turn letters around. What cannot be seen is printed as a si
 """
 
 import contextlib
+import io
 import os
 import re
 import sys
@@ -15,6 +16,7 @@ from rich.console import Console, ConsoleOptions, RenderableType
 from rich.segment import Segment
 from rich.text import Text
 
+from requorum import shellwords
 from requorum.cli import host_options, log, wrapping
 from requorum.cli.text import SPACES
 from requorum.cli.text import printable as printable  # the other modules take it from here
@@ -42,6 +44,8 @@ class Screen(Console):
         if not all(isinstance(part, str | Text) for part in objects):
             super().print(*objects, soft_wrap=soft_wrap, **how)
             return
+        if soft_wrap and not self.encoding.startswith("utf"):
+            objects = tuple(shellwords.in_ascii(part) if _is_script(part) else part for part in objects)
         if self.is_terminal and objects:
             lines = [part if isinstance(part, Text) else self.render_str(part) for part in objects]
             separator = how.pop("sep", " ")
@@ -76,6 +80,10 @@ class Screen(Console):
                 yield Segment("\n".join(map(printable, segment.text.split("\n"))), segment.style)
 
 
+def _is_script(line: str | Text) -> bool:
+    return isinstance(line, str) and line.startswith(wrapping.SCRIPT_INDENT)
+
+
 def _shown(text: str) -> str:
     return printable(host_options.added_to(text))
 
@@ -94,6 +102,13 @@ def console(*, err: bool = False) -> Screen:
 def styled(*parts: str | tuple[str, str]) -> Text:
     """One line of several parts, each with its style."""
     return Text.assemble(*(_shown(part) if isinstance(part, str) else (_shown(part[0]), part[1]) for part in parts))
+
+
+def document(text: str) -> None:
+    """Print JSON, YAML or a page. These are UTF-8 in every locale."""
+    if isinstance(sys.stdout, io.TextIOWrapper):
+        sys.stdout.reconfigure(encoding="utf-8", errors="backslashreplace")
+    sys.stdout.write(text)
 
 
 def say(*lines: str, err: bool = False) -> None:

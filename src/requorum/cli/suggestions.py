@@ -124,6 +124,8 @@ def _requorum_words(words: Sequence[_Word]) -> int:
     count = positionals = 0
     while count < len(words):
         word = words[count]
+        if word.text == "--":  # the next word is a name that begins with a dash
+            return min(count + 2, len(words))
         if word.text.startswith("-"):
             value = words[count + 1].text if count + 1 < len(words) else "-"
             is_value = not value.startswith("--") and (value not in PROSE or value in _VALUES.get(word.text, ()))

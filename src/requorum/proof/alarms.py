@@ -6,6 +6,8 @@ from typing import Any
 
 NOSPACE, CORRUPT = "NOSPACE", "CORRUPT"
 _KINDS = {1: NOSPACE, 2: CORRUPT}
+LONG_TIMEOUT = "--command-timeout=1h"
+"""For requests whose time grows with the db. By default etcdctl gives up after 5 s, while the member keeps working."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -38,13 +40,14 @@ def way_out(alarms: Sequence[Alarm], names: Mapping[int, str], etcdctl: str, rev
         return (
             f"etcd refuses every write: {_raised(corrupt, names)}. The members that serve were compared and hold the same "
             f"data. requorum never disarms this alarm: look whether that data is right (a backup, another disk), then type: "
-            f"{etcdctl} alarm disarm ."
+            f"`{etcdctl} alarm disarm`"
         )
     if alarms:
+        slow = f"{etcdctl} {LONG_TIMEOUT}"  # per member: defrag --cluster moves on to the next one after a timeout
         return (
             f"etcd refuses every write: {_raised(alarms, names)}, a db has used up its quota. requorum maintain "
             f"makes room; or type, in this order: "
-            f"{etcdctl} compact {revision} ; {etcdctl} defrag --cluster ; {etcdctl} alarm disarm . If the alarm comes back, "
+            f"`{slow} compact --physical {revision}`, `{slow} defrag --cluster`, `{slow} alarm disarm`. If the alarm comes back, "
             f"raise quota-backend-bytes, restart the members one after the other, and disarm it again"
         )
     return ""

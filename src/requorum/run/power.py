@@ -5,10 +5,10 @@ import math
 import time
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
-from shlex import quote as q
 from typing import TypeVar
 
 from requorum.deployments import controlplane, kinds, kubelet, probes
+from requorum.deployments.systemd.by_hand import systemctl
 from requorum.errors import RequorumError
 from requorum.hosts import machine, processes, programs, units
 from requorum.hosts.connection import Connection
@@ -19,8 +19,13 @@ from requorum.procedures.values import Plan, PlanHost, PlanMember
 from requorum.proof import prove
 from requorum.proof.kubernetes import kubectl_for
 from requorum.reasons import Reason, add_warnings
+from requorum.run.by_hand import stop_pod
 from requorum.run.context import Context, folders_of
 from requorum.run.journal import Journal
+from requorum.shellwords import (
+    Line,
+    line,
+)
 from requorum.survey.live import port_of
 
 T = TypeVar("T")
@@ -120,11 +125,11 @@ def _stop_unit(connection: Connection, unit: str) -> None:
         connection.call(units.stop, unit)
 
 
-def stop_by_hand(host: PlanHost, names: Sequence[str]) -> tuple[str, ...]:
+def stop_by_hand(host: PlanHost, names: Sequence[str]) -> tuple[Line, ...]:
     """The same, as a person would type it."""
     services, pods = host.running(names)
     stopped = [kubelet.UNIT] * bool(pods) + [service.unit for service in services]
-    return (f"systemctl stop {' '.join(map(q, stopped))}", *map(controlplane.stop_by_hand, pods))
+    return (line(*systemctl("stop", *stopped)), *map(stop_pod, pods))
 
 
 def stop_member(host: Connection, plan: Plan, member: PlanMember) -> None:

@@ -1,10 +1,10 @@
 """A plan as a person would carry it out by hand: the exact commands of each step."""
 
-import shlex
 from dataclasses import replace
 
 from requorum.procedures.values import Plan, Step, target_of
 from requorum.run import kinds
+from requorum.shellwords import Line, line, quote
 
 
 def written_out(plan: Plan) -> Plan:
@@ -16,9 +16,8 @@ def written_out(plan: Plan) -> Plan:
     return replace(plan, phases=phases)
 
 
-def _commands(plan: Plan, step: Step) -> tuple[str, ...]:
-    commands: tuple[str, ...] = kinds.of(step).by_hand(plan, target_of(plan, step))
-    return commands
+def _commands(plan: Plan, step: Step) -> tuple[Line, ...]:
+    return kinds.of(step).by_hand(plan, target_of(plan, step))
 
 
 def as_text(plan: Plan) -> str:
@@ -29,8 +28,7 @@ def as_text(plan: Plan) -> str:
 def hook_lines(plan: Plan) -> list[str]:
     """List the hooks of a plan that was just made, with their commands."""
     lines = [
-        f"    [{hook.run_on}] {shlex.join(hook.command)}  # {hook.name}, at most {hook.seconds} s"
-        for hook in plan.hooks
+        _on(hook.run_on, line(*hook.command, note=f"{hook.name}, at most {hook.seconds} s")) for hook in plan.hooks
     ]
     return ["then, once the cluster is ready, the after-recovery hooks:", *lines] if lines else []
 
@@ -55,5 +53,9 @@ def _phase_lines(plan: Plan, done: tuple[str, ...]) -> list[str]:
 
 def _step_lines(plan: Plan, step: Step) -> list[str]:
     host = plan.member(step.member).host if step.member else step.host
-    where = f"[{host}] " if host else ""
-    return [f"    {where}{command}" for command in _commands(plan, step)]
+    return [_on(host, command) for command in _commands(plan, step)]
+
+
+def _on(host: str, command: Line) -> str:
+    """Label a command with its host. The label is quoted too, because it may be pasted along."""
+    return f"    [{quote(host)}] {command}" if host else f"    {command}"

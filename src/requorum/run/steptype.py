@@ -8,6 +8,9 @@ from typing import Generic, Literal, TypeVar
 from requorum.procedures.values import Plan, PlanHost, PlanMember, StepKind
 from requorum.run.context import Context
 from requorum.run.journal import Journal
+from requorum.shellwords import (
+    Line,
+)
 
 T = TypeVar("T", PlanMember, PlanHost, None)
 R = TypeVar("R")
@@ -37,7 +40,7 @@ class StepType(Generic[T, R]):
 
     kind: StepKind
     does: str
-    by_hand: Callable[[Plan, T], tuple[str, ...]]
+    by_hand: Callable[[Plan, T], tuple[Line, ...]]
     do: Callable[[Context, T], R]
     result: type[R]
     undo: Callable[[Context, T], None] = nothing_to_undo

@@ -2,11 +2,16 @@
 
 import os
 from collections.abc import Mapping
-from shlex import quote as q
 
 from requorum.deployments.config import MemberConfig
 from requorum.deployments.container.values import ContainerDeployment
 from requorum.deployments.systemd import by_hand as systemd
+from requorum.shellwords import (
+    THEN,
+    Line,
+    line,
+    operands,
+)
 
 
 def fence_at(deployment: ContainerDeployment) -> str:
@@ -14,13 +19,14 @@ def fence_at(deployment: ContainerDeployment) -> str:
     return systemd.fence_at(deployment.service)
 
 
-def fence(deployment: ContainerDeployment, run: str) -> tuple[str, ...]:
+def fence(deployment: ContainerDeployment, run: str) -> tuple[Line, ...]:
     return (*systemd.fence(deployment.service, run), *_remove(deployment))
 
 
-def _remove(deployment: ContainerDeployment) -> tuple[str, ...]:
+def _remove(deployment: ContainerDeployment) -> tuple[Line, ...]:
     name = deployment.run.last("name")
-    return (f"{_engine(deployment)} rm --force {q(name)}  # its engine may start it again by itself",) if name else ()
+    note = "its engine may start it again by itself"
+    return (line(*_engine(deployment), "rm", "--force", *operands(name), note=note),) if name else ()
 
 
 def lift(
@@ -29,27 +35,27 @@ def lift(
     changes: Mapping[str, str],
     for_now: Mapping[str, str],
     config: MemberConfig,
-) -> tuple[str, ...]:
+) -> tuple[Line, ...]:
     """Where each setting stands: in the config file, in the env file, or in the container's command line."""
     return systemd.lift(deployment.service, run, changes, for_now, config)
 
 
-def start(deployment: ContainerDeployment) -> tuple[str, ...]:
+def start(deployment: ContainerDeployment) -> tuple[Line, ...]:
     return (*_remove(deployment), *systemd.start(deployment.service))
 
 
-def bring(deployment: ContainerDeployment, folder: str, _: str) -> tuple[str, ...]:
-    engine, image = _engine(deployment), q(deployment.image)
-    copies = (
-        f"{engine} cp requorum-copy:/usr/local/bin/{name} {q(folder)}/" for name in ("etcd", "etcdctl", "etcdutl")
-    )
+def bring(deployment: ContainerDeployment, folder: str, _: str) -> tuple[Line, ...]:
+    engine = _engine(deployment)
     return (
-        f"mkdir {q(folder)}; {engine} create --name requorum-copy {image} none",
-        *copies,
-        f"{engine} rm requorum-copy",
+        line("mkdir", folder, THEN, *engine, "create", "--name", "requorum-copy", *operands(deployment.image, "none")),
+        *(
+            line(*engine, "cp", f"requorum-copy:/usr/local/bin/{name}", f"{folder}/")
+            for name in ("etcd", "etcdctl", "etcdutl")
+        ),
+        line(*engine, "rm", "requorum-copy"),
     )
 
 
-def _engine(deployment: ContainerDeployment) -> str:
+def _engine(deployment: ContainerDeployment) -> list[str]:
     first, *rest = deployment.run.engine
-    return " ".join(q(word) for word in (os.path.basename(first), *rest))
+    return [os.path.basename(first), *rest]

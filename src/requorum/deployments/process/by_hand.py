@@ -1,11 +1,19 @@
 """What a person would type for a plain process. Pure."""
 
 from collections.abc import Mapping
-from shlex import quote as q
 
 from requorum.deployments.config import MemberConfig
 from requorum.deployments.process.values import ProcessDeployment
 from requorum.hosts import files
+from requorum.shellwords import (
+    BACKGROUND,
+    INTO,
+    Line,
+    Syntax,
+    comment,
+    line,
+    literal_pattern,
+)
 
 
 def fence_at(deployment: ProcessDeployment) -> str:
@@ -13,29 +21,32 @@ def fence_at(deployment: ProcessDeployment) -> str:
     return deployment.config
 
 
-def fence(deployment: ProcessDeployment, run: str) -> tuple[str, ...]:
+def fence(deployment: ProcessDeployment, run: str) -> tuple[Line, ...]:
     config = deployment.config
+    locale = (
+        () if config.isascii() else ("env", "LC_ALL=C.UTF-8")
+    )  # in the C locale, pkill sees "?" for other characters
     return (
-        f"mv -n {q(config)} {q(str(files.aside(deployment.config_file, run)))}",
-        f"echo fenced-by-requorum > {q(config)}",
-        f"pkill -TERM -f -- {q(f'--config-file {config}')}",
-        f"etcd --config-file {q(config)}  # must fail",
+        line("mv", "-n", config, files.aside(deployment.config_file, run)),
+        line("echo", "fenced-by-requorum", INTO, config),
+        line(*locale, "pkill", "-TERM", "-f", "--", f"-config-file[ =]{literal_pattern(config)}( |$)"),
+        line("etcd", "--config-file", config, note="must fail"),
     )
 
 
 def lift(
     deployment: ProcessDeployment, run: str, changes: Mapping[str, str], _: Mapping[str, str], __: MemberConfig
-) -> tuple[str, ...]:
+) -> tuple[Line, ...]:
     config = deployment.config
     return (
-        f"cp {q(str(files.aside(deployment.config_file, run)))} {q(config)}",
-        *(f"# in {config}: {key}: {value}" for key, value in changes.items()),
+        line("cp", files.aside(deployment.config_file, run), config),
+        *(comment(f"in {config}: {key}: {value}") for key, value in changes.items()),
     )
 
 
-def start(deployment: ProcessDeployment) -> tuple[str, ...]:
-    return (f"etcd --config-file {q(deployment.config)} >> {q(deployment.log)} 2>&1 &",)
+def start(deployment: ProcessDeployment) -> tuple[Line, ...]:
+    return (line("etcd", "--config-file", deployment.config, Syntax(">>"), deployment.log, Syntax("2>&1"), BACKGROUND),)
 
 
-def bring(_: ProcessDeployment, folder: str, version: str) -> tuple[str, ...]:
-    return (f"mkdir {q(folder)}", f"cp etcd etcdctl etcdutl {q(folder + '/')}  # version {version}")
+def bring(_: ProcessDeployment, folder: str, version: str) -> tuple[Line, ...]:
+    return (line("mkdir", folder), line("cp", "etcd", "etcdctl", "etcdutl", f"{folder}/", note=f"version {version}"))

@@ -2,11 +2,25 @@
 
 from collections.abc import Mapping
 from pathlib import Path
-from shlex import quote as q
 
 from requorum.deployments.config import MemberConfig
 from requorum.deployments.systemd.values import SystemdDeployment
 from requorum.hosts import files
+from requorum.shellwords import (
+    INTO,
+    THEN,
+    Line,
+    comment,
+    line,
+    operands,
+)
+
+RELOAD = ("systemctl", "daemon-reload")
+
+
+def systemctl(verb: str, *units: str) -> list[str]:
+    """Return the argv that applies a verb to units."""
+    return ["systemctl", verb, *operands(*units)]
 
 
 def fence_at(deployment: SystemdDeployment) -> str:
@@ -19,13 +33,13 @@ def drop_in(unit: str, run: str = "") -> str:
     return f"/etc/systemd/system/{unit}.d/90-requorum-fence{f'-{run}' if run else ''}.conf"
 
 
-def fence(deployment: SystemdDeployment, _: str) -> tuple[str, ...]:
-    path, unit = q(fence_at(deployment)), q(deployment.unit)
+def fence(deployment: SystemdDeployment, _: str) -> tuple[Line, ...]:
+    path, unit = fence_at(deployment), deployment.unit
     return (
-        f"mkdir -p {q(fence_at(deployment).rsplit('/', 1)[0])}",
-        f"printf '[Unit]\\nConditionPathExists=!%s\\n' {path} > {path}",
-        f"systemctl daemon-reload; systemctl stop {unit}",
-        f"systemctl start {unit}; systemctl is-active {unit}  # must say inactive",
+        line("mkdir", "-p", Path(path).parent),
+        line("printf", r"[Unit]\nConditionPathExists=!%s\n", path, INTO, path),
+        line(*RELOAD, THEN, *systemctl("stop", unit)),
+        line(*systemctl("start", unit), THEN, *systemctl("is-active", unit), note="must say inactive"),
     )
 
 
@@ -35,34 +49,30 @@ def lift(
     changes: Mapping[str, str],
     for_now: Mapping[str, str],
     config: MemberConfig,
-) -> tuple[str, ...]:
+) -> tuple[Line, ...]:
     """Where each setting stands: in the config file, in the env file, or in a flag of the unit."""
     if deployment.config:
         file = deployment.config
-        lines = [f"ln {q(file)} {q(str(files.aside(Path(file), run)))}"]
-        lines += [f"# in {file}: {key}: {value}" for key, value in changes.items()]
+        lines = [line("cp", "-a", file, files.aside(Path(file), run))]
+        lines += [comment(f"in {file}: {key}: {value}") for key, value in changes.items()]
     else:
         where = deployment.env_files[-1] if deployment.env_files else f"a drop-in of {deployment.unit}"
         flags = {setting.name: setting.where for setting in config.settings if setting.by == "flag"}
         by_variable = {key: value for key, value in changes.items() if key not in flags}
-        lines = (
-            [f"cp -a {q(where)} {q(str(files.aside(Path(where), run)))}"]
-            if by_variable and deployment.env_files
-            else []
-        )
-        lines += [f"# in {where}: {_variable(key)}={value}" for key, value in by_variable.items()]
-        lines += [f"# in {flags[key]}: --{key}={value}" for key, value in changes.items() if key in flags]
-    lines += [f"# for the first start only: {_variable(key)}={value}" for key, value in for_now.items()]
-    return (*lines, f"rm {q(fence_at(deployment))}; systemctl daemon-reload")
+        lines = [line("cp", "-a", where, files.aside(Path(where), run))] if by_variable and deployment.env_files else []
+        lines += [comment(f"in {where}: {_variable(key)}={value}") for key, value in by_variable.items()]
+        lines += [comment(f"in {flags[key]}: --{key}={value}") for key, value in changes.items() if key in flags]
+    lines += [comment(f"for the first start only: {_variable(key)}={value}") for key, value in for_now.items()]
+    return (*lines, line("rm", fence_at(deployment), THEN, *RELOAD))
 
 
-def start(deployment: SystemdDeployment) -> tuple[str, ...]:
-    unit = q(deployment.unit)
-    return (f"systemctl reset-failed {unit}; systemctl start --no-block {unit}",)
+def start(deployment: SystemdDeployment) -> tuple[Line, ...]:
+    unit = deployment.unit
+    return (line(*systemctl("reset-failed", unit), THEN, "systemctl", "start", "--no-block", *operands(unit)),)
 
 
-def bring(_: SystemdDeployment, folder: str, version: str) -> tuple[str, ...]:
-    return (f"mkdir {q(folder)}", f"cp etcd etcdctl etcdutl {q(folder + '/')}  # version {version}")
+def bring(_: SystemdDeployment, folder: str, version: str) -> tuple[Line, ...]:
+    return (line("mkdir", folder), line("cp", "etcd", "etcdctl", "etcdutl", f"{folder}/", note=f"version {version}"))
 
 
 def _variable(flag: str) -> str:

@@ -1,7 +1,6 @@
 """Add the new member as a learner: it does not vote yet."""
 
 from dataclasses import dataclass
-from shlex import quote as q
 
 from requorum.errors import RequorumError
 from requorum.procedures.values import Plan
@@ -9,6 +8,11 @@ from requorum.run import membership
 from requorum.run.by_hand import ctl
 from requorum.run.context import Context
 from requorum.run.steptype import StepType
+from requorum.shellwords import (
+    Line,
+    line,
+    operands,
+)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -18,9 +22,10 @@ class Added:
     id: str
 
 
-def by_hand(plan: Plan, _: None) -> tuple[str, ...]:
+def by_hand(plan: Plan, _: None) -> tuple[Line, ...]:
     new = plan.replaced
-    return (f"{ctl((plan.speaker,))} member add {q(new.name)} --learner --peer-urls={','.join(new.config.peer_urls)}",)
+    flags = ("--learner", f"--peer-urls={','.join(new.config.peer_urls)}")
+    return (line(*ctl((plan.speaker,)), "member", "add", *flags, *operands(new.name)),)
 
 
 def do(context: Context, _: None) -> Added:
@@ -29,7 +34,7 @@ def do(context: Context, _: None) -> Added:
     peer = membership.new_member(context)
     if peer is None:
         urls = ",".join(new.config.peer_urls)
-        membership.change(context, "member", "add", new.config.name, "--learner", f"--peer-urls={urls}")
+        membership.change(context, "member", "add", "--learner", f"--peer-urls={urls}", *operands(new.config.name))
         peer = membership.new_member(context)
     if peer is None:
         raise RequorumError(f"{new.name} was added, but no member lists it")

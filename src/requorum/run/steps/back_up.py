@@ -14,17 +14,21 @@ from requorum.run.context import Context
 from requorum.run.power import Outcome
 from requorum.run.steps import save_snapshot, ship
 from requorum.run.steptype import StepType
+from requorum.shellwords import (
+    Line,
+    line,
+)
 from requorum.survey import disks
 from requorum.survey.evidence import SHUTDOWN, Checked, DbEvidence
 
 NAME = "shutdown.db"
 
 
-def by_hand(plan: Plan, _: None) -> tuple[str, ...]:
+def by_hand(plan: Plan, _: None) -> tuple[Line, ...]:
     path = below(plan, plan.speaker, NAME)
     return (
-        f"{ctl((plan.speaker,))} snapshot save {path}",
-        f"etcdutl snapshot status {path}  # then copy it to every host",
+        line(*ctl((plan.speaker,)), "snapshot", "save", path),
+        line("etcdutl", "snapshot", "status", path, note="then copy it to every host"),
     )
 
 

@@ -12,6 +12,9 @@ from requorum.hosts.connection import Connection, Here
 from requorum.procedures.values import Plan, PlanMember, work_of
 from requorum.run.context import Context
 from requorum.run.steptype import StepType
+from requorum.shellwords import (
+    Line,
+)
 
 LINK_SECONDS = 10.0
 
@@ -24,7 +27,7 @@ class Brought:
     version: str
 
 
-def by_hand(plan: Plan, member: PlanMember) -> tuple[str, ...]:
+def by_hand(plan: Plan, member: PlanMember) -> tuple[Line, ...]:
     return kinds.by_hand(member.deployment).bring(
         member.deployment, f"{work_of(member, plan.run)}/tools", member.tools.version
     )

@@ -1,12 +1,10 @@
 """Build the snapshot that every member is restored from, on the workbench, where the best source lies."""
 
 import os
-import shlex
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, replace
 from pathlib import Path
-from shlex import quote as q
 
 from requorum.errors import RequorumError
 from requorum.etcdfiles import datadir
@@ -19,6 +17,11 @@ from requorum.run import mirrors
 from requorum.run.context import Context, still_fenced
 from requorum.run.steptype import StepType
 from requorum.run.trial import least_room
+from requorum.shellwords import (
+    Line,
+    comment,
+    line,
+)
 from requorum.survey import merging
 from requorum.survey.evidence import Piece
 from requorum.verdict.fromsnapshots import WORKBENCH
@@ -39,31 +42,30 @@ class BuiltSource:
     size: int = 0
 
 
-def by_hand(plan: Plan, member: PlanMember) -> tuple[str, ...]:
+def by_hand(plan: Plan, member: PlanMember) -> tuple[Line, ...]:
     source = plan.source
     assert source is not None
-    work = work_of(member, plan.run)
-    raw = "" if source.saved_snapshot else " --skip-hash-check"
-    peer = "http://127.0.0.1:PORT"
-    db = source.db or "empty.db"
-    lines = [
-        shlex.join(["etcdutl", "snapshot", "restore", db, "--data-dir", f"{work}/bench/data", "--name", WORKBENCH])
-        + f" --initial-cluster {WORKBENCH}={peer} --initial-advertise-peer-urls {peer}{raw}",
+    work, peer = work_of(member, plan.run), "http://127.0.0.1:PORT"
+    restore = ["etcdutl", "snapshot", "restore", source.db or "empty.db", "--data-dir", f"{work}/bench/data"]
+    restore += ["--name", WORKBENCH, "--initial-cluster", f"{WORKBENCH}={peer}", "--initial-advertise-peer-urls", peer]
+    if not source.saved_snapshot:
+        restore.append("--skip-hash-check")
+    notes = [
+        f"entries {piece.first} to {piece.last} of {piece.member}'s log are appended to the bench's log"
+        for piece in source.pieces
     ]
-    if mirrors.builds_here(plan):
-        lines.insert(0, f"# {mirrors.built_by(plan)}")
-    for piece in source.pieces:
-        lines.append(f"# entries {piece.first} to {piece.last} of {piece.member}'s log are appended to the bench's log")
     if source.to_index > source.from_index and not source.pieces:
-        lines.append(
-            f"# entries {source.from_index + 1} to {source.to_index} of {source.wal_dir} are appended to the bench's log "
-            f"(requorum rebuild DIR -o FILE does the same by hand)"
+        notes.append(
+            f"entries {source.from_index + 1} to {source.to_index} of {source.wal_dir} are appended to the bench's log "
+            "(requorum rebuild DIR -o FILE does the same by hand)"
         )
-    lines += [
-        f"etcd --data-dir {q(work + '/bench/data')} …  # revision must be {source.revision}",
-        f"etcdctl snapshot save {q(work + '/source.db')}",
-    ]
-    return tuple(lines)
+    return (
+        *([comment(mirrors.built_by(plan))] if mirrors.builds_here(plan) else []),
+        line(*restore),
+        *map(comment, notes),
+        line("etcd", "--data-dir", f"{work}/bench/data", "...", note=f"revision must be {source.revision}"),
+        line("etcdctl", "snapshot", "save", f"{work}/source.db"),
+    )
 
 
 def do(context: Context, member: PlanMember) -> BuiltSource:

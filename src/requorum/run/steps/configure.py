@@ -8,6 +8,9 @@ from requorum.procedures.values import Plan, PlanMember
 from requorum.run import leftovers
 from requorum.run.context import Context, folders_of, nothing_runs, take_out_written
 from requorum.run.steptype import StepType
+from requorum.shellwords import (
+    Line,
+)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -17,7 +20,7 @@ class Configured:
     settings: dict[str, str] = field(default_factory=dict)
 
 
-def by_hand(plan: Plan, member: PlanMember) -> tuple[str, ...]:
+def by_hand(plan: Plan, member: PlanMember) -> tuple[Line, ...]:
     changes, for_now = configuration.settings(plan, member), configuration.for_now(plan, member)
     return kinds.by_hand(member.deployment).lift(member.deployment, plan.run, changes, for_now, member.config)
 

@@ -3,13 +3,17 @@
 import os
 from dataclasses import dataclass
 from pathlib import Path
-from shlex import quote as q
 
 from requorum.errors import RequorumError
 from requorum.hosts import files, memberfiles
 from requorum.procedures.values import Plan, PlanMember, parts_of
 from requorum.run.context import Context, parts, still_fenced
 from requorum.run.steptype import StepType
+from requorum.shellwords import (
+    Line,
+    chain,
+    line,
+)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -20,10 +24,13 @@ class Copied:
     parted: int = 0
 
 
-def by_hand(plan: Plan, member: PlanMember) -> tuple[str, ...]:
+def by_hand(plan: Plan, member: PlanMember) -> tuple[Line, ...]:
     return tuple(
-        f"mkdir -p {q(os.path.dirname(part.kept))}; cp -aT --reflink=auto {q(part.folder)} {q(part.kept)}; "
-        f"diff -r {q(part.folder)} {q(part.kept)}"
+        chain(
+            line("mkdir", "-p", os.path.dirname(part.kept)),
+            line("cp", "-aT", "--reflink=auto", part.folder, part.kept),
+            line("diff", "-r", part.folder, part.kept),
+        )
         for part in parts_of(member, plan.run, "copy")
     )
 

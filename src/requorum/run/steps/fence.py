@@ -12,6 +12,9 @@ from requorum.run.alive import refuse_living
 from requorum.run.context import Context, folders_of
 from requorum.run.steps import start
 from requorum.run.steptype import StepType
+from requorum.shellwords import (
+    Line,
+)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -22,7 +25,7 @@ class Fenced:
     refused: str = ""
 
 
-def by_hand(plan: Plan, member: PlanMember) -> tuple[str, ...]:
+def by_hand(plan: Plan, member: PlanMember) -> tuple[Line, ...]:
     return kinds.by_hand(member.deployment).fence(member.deployment, plan.run)
 
 

@@ -8,6 +8,10 @@ from requorum.procedures.values import Plan
 from requorum.run.context import Context
 from requorum.run.steps import save_snapshot
 from requorum.run.steptype import StepType
+from requorum.shellwords import (
+    Line,
+    comment,
+)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -20,8 +24,8 @@ class Saved:
     failed: str = ""
 
 
-def by_hand(_: Plan, __: None) -> tuple[str, ...]:
-    return ("# the snapshot command has ended with status 0",)
+def by_hand(_: Plan, __: None) -> tuple[Line, ...]:
+    return (comment("the snapshot command has ended with status 0"),)
 
 
 def do(context: Context, _: None) -> Saved:

@@ -26,6 +26,9 @@ from requorum.run.steps import (
     start_services,
 )
 from requorum.run.steptype import StepType
+from requorum.shellwords import (
+    Line,
+)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -38,7 +41,7 @@ class JoinedAnew:
     not_ready: tuple[str, ...] = ()
 
 
-def by_hand(plan: Plan, member: PlanMember) -> tuple[str, ...]:
+def by_hand(plan: Plan, member: PlanMember) -> tuple[Line, ...]:
     own = _replacement(plan, member)
     new = own.replaced
     return (

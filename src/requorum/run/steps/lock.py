@@ -3,7 +3,6 @@
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
-from shlex import quote as q
 
 import msgspec
 
@@ -17,6 +16,11 @@ from requorum.run.context import Context
 from requorum.run.steps import pin_images
 from requorum.run.steptype import StepType
 from requorum.run.trial import room_for, try_disk
+from requorum.shellwords import (
+    Line,
+    Syntax,
+    line,
+)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -26,9 +30,11 @@ class Locked:
     work: str
 
 
-def by_hand(plan: Plan, member: PlanMember) -> tuple[str, ...]:
-    held = f"{member.place.work}/lock.json"
-    return (f"mkdir -p -m 0700 {q(work_of(member, plan.run))}", f"test ! -e {q(held)}  # else another run is on")
+def by_hand(plan: Plan, member: PlanMember) -> tuple[Line, ...]:
+    return (
+        line("mkdir", "-p", "-m", "0700", work_of(member, plan.run)),
+        line("test", Syntax("!"), "-e", lock.path_of(member), note="otherwise another run is in progress"),
+    )
 
 
 def do(context: Context, member: PlanMember) -> Locked:

@@ -25,6 +25,11 @@ from requorum.reasons import reasons_of, with_warnings
 from requorum.run import mirrors
 from requorum.run.context import Context
 from requorum.run.steptype import StepType
+from requorum.shellwords import (
+    Line,
+    comment,
+    line,
+)
 from requorum.survey import gather
 from requorum.survey.around_values import Around
 from requorum.survey.evidence import MemberEvidence, Place, Survey
@@ -33,9 +38,13 @@ from requorum.verdict.decide import decide
 from requorum.verdict.values import Source, Verdict
 
 
-def by_hand(plan: Plan, _: None) -> tuple[str, ...]:
-    copies = (f"# {mirrors.note(plan)}",) if plan.without_python else ()
-    return ("# every disk is read again, in full; the verdict must be the same", *copies, "requorum survey --verify")
+def by_hand(plan: Plan, _: None) -> tuple[Line, ...]:
+    copies = (comment(mirrors.note(plan)),) if plan.without_python else ()
+    return (
+        comment("every disk is read again, in full; the verdict must be the same"),
+        *copies,
+        line("requorum", "survey", "--verify"),
+    )
 
 
 def do(context: Context, _: None) -> LastLook:

@@ -2,7 +2,6 @@
 
 from dataclasses import dataclass
 from pathlib import Path
-from shlex import quote as q
 
 from requorum.errors import RequorumError
 from requorum.hosts import files
@@ -11,6 +10,10 @@ from requorum.run.by_hand import moved
 from requorum.run.context import Context, put_in, still_fenced, take_out_written
 from requorum.run.steps.restore_beside import own, restored_db
 from requorum.run.steptype import StepType
+from requorum.shellwords import (
+    Line,
+    line,
+)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -20,10 +23,12 @@ class MovedIn:
     data_dir: str
 
 
-def by_hand(plan: Plan, member: PlanMember) -> tuple[str, ...]:
+def by_hand(plan: Plan, member: PlanMember) -> tuple[Line, ...]:
     log, db = parts_of(member, plan.run, "new")
-    like = q(member.place.data_dir)
-    return (f"chown -R --reference={like} {q(db.kept)} {q(log.kept)}", *moved((db, log), back=True))
+    return (
+        line("chown", "-R", f"--reference={member.place.data_dir}", db.kept, log.kept),
+        *moved((db, log), back=True),
+    )
 
 
 def do(context: Context, member: PlanMember) -> MovedIn:

@@ -3,9 +3,9 @@
 import contextlib
 from collections.abc import Iterator
 from dataclasses import dataclass
-from shlex import quote as q
 
 from requorum.deployments import kubelet
+from requorum.deployments.staticpod.by_hand import CTR
 from requorum.errors import RequorumError, Unreachable
 from requorum.hosts import images
 from requorum.hosts.connection import Connection
@@ -15,6 +15,12 @@ from requorum.run.context import Context
 from requorum.run.journal import Journal
 from requorum.run.steptype import StepType
 from requorum.run.trial import room_for
+from requorum.shellwords import (
+    Line,
+    comment,
+    line,
+    operands,
+)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -25,9 +31,9 @@ class Pinned:
     pressure: str = ""
 
 
-def by_hand(plan: Plan, host: PlanHost) -> tuple[str, ...]:
-    lines = (f"ctr -n k8s.io images label {q(image)} {images.PIN}=pinned" for image in images_of(plan, host))
-    return (*lines, "# the same for the pause image")
+def by_hand(plan: Plan, host: PlanHost) -> tuple[Line, ...]:
+    lines = (line(*CTR, "images", "label", *operands(image, f"{images.PIN}=pinned")) for image in images_of(plan, host))
+    return (*lines, comment("the same for the pause image"))
 
 
 def do(context: Context, host: PlanHost) -> Pinned:

@@ -2,7 +2,6 @@
 
 from dataclasses import dataclass
 from pathlib import Path
-from shlex import quote as q
 
 from requorum.deployments import kinds
 from requorum.errors import RequorumError
@@ -13,6 +12,11 @@ from requorum.run.context import Context, still_fenced
 from requorum.run.steps import copy_aside, pin_images
 from requorum.run.steptype import StepType
 from requorum.run.trial import START_BYTES, try_disk
+from requorum.shellwords import (
+    Line,
+    comment,
+    line,
+)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -22,8 +26,11 @@ class Fit:
     free: int
 
 
-def by_hand(_: Plan, member: PlanMember) -> tuple[str, ...]:
-    return (f"df {q(member.place.data_dir)}", "# owner, mode, free space, that nothing runs on the files, and a rename")
+def by_hand(_: Plan, member: PlanMember) -> tuple[Line, ...]:
+    return (
+        line("df", member.place.data_dir),
+        comment("owner, mode, free space, that nothing runs on the files, and a rename"),
+    )
 
 
 def do(context: Context, member: PlanMember) -> Fit:

@@ -11,6 +11,10 @@ from requorum.run import membership
 from requorum.run.by_hand import ctl
 from requorum.run.context import Context
 from requorum.run.steptype import StepType
+from requorum.shellwords import (
+    Line,
+    line,
+)
 
 CATCH_UP_SECONDS = 3600.0
 
@@ -23,8 +27,9 @@ class Promoted:
     seconds: float = 0.0
 
 
-def by_hand(plan: Plan, _: None) -> tuple[str, ...]:
-    return (f"{ctl((plan.speaker,))} member promote ID  # the id of the new member; again until it has caught up",)
+def by_hand(plan: Plan, _: None) -> tuple[Line, ...]:
+    note = "the id of the new member; again until it has caught up"
+    return (line(*ctl((plan.speaker,)), "member", "promote", "ID", note=note),)
 
 
 def do(context: Context, _: None) -> Promoted:

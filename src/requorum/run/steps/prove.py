@@ -12,6 +12,11 @@ from requorum.run import membership, room
 from requorum.run.by_hand import ctl
 from requorum.run.context import Context
 from requorum.run.steptype import StepType
+from requorum.shellwords import (
+    Line,
+    chain,
+    line,
+)
 
 ALONE_SECONDS = 15.0
 """So long a member with another peer URL than the cluster knows may take to join by itself: it calls the others, and is heard."""
@@ -22,28 +27,33 @@ DECIDE = (
 )
 
 
-def by_hand(plan: Plan, _: None) -> tuple[str, ...]:
-    all_of_them = ctl(plan.started)
+def by_hand(plan: Plan, _: None) -> tuple[Line, ...]:
+    etcdctl, equal = ctl(plan.started), f"equal on all, at revision {plan.least_revision} or later"
+    lines = [
+        line(*etcdctl, "endpoint", "health"),
+        line(*etcdctl, "endpoint", "status", "-w", "table"),
+        line(*ctl(plan.started, slow=True), "endpoint", "hashkv", note=equal),
+        line(*etcdctl, "alarm", "list"),
+        *(_room_by_hand(plan) if plan.full else ()),
+    ]
+    for member in plan.started:
+        if member.moved:
+            urls, note = ",".join(member.config.peer_urls), f"the id of {member.name}; only if it does not join"
+            lines.append(line(*etcdctl, "member", "update", "ID", f"--peer-urls={urls}", note=note))
+    return tuple(lines)
+
+
+def _room_by_hand(plan: Plan) -> tuple[Line, ...]:
+    etcdctl = ctl(plan.started, slow=True)
     return (
-        f"{all_of_them} endpoint health",
-        f"{all_of_them} endpoint status -w table",
-        f"{all_of_them} endpoint hashkv  # equal on all, at revision {plan.least_revision} or later",
-        f"{all_of_them} alarm list",
-        *(_room_by_hand(all_of_them) if plan.full else ()),
-        *(
-            f"{all_of_them} member update ID --peer-urls={','.join(member.config.peer_urls)}  # {member.name}'s id, if it does "
-            f"not join without"
-            for member in plan.started
-            if member.moved
+        line(*etcdctl, "compact", "--physical", "REVISION", note="the one before the newest"),
+        chain(*(line(*ctl((member,), slow=True), "defrag") for member in plan.started)),
+        line(
+            *etcdctl,
+            "alarm",
+            "disarm",
+            note="if a db stays over its quota, first raise quota-backend-bytes and restart its member",
         ),
-    )
-
-
-def _room_by_hand(etcdctl: str) -> tuple[str, ...]:
-    return (
-        f"{etcdctl} compact --physical REVISION  # the one before the newest",
-        f"{etcdctl} defrag",
-        f"{etcdctl} alarm disarm  # where a db stays over its quota: raise quota-backend-bytes first, and restart its member",
     )
 
 

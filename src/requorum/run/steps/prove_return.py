@@ -10,6 +10,9 @@ from requorum.reasons import Reason, add_warnings, reasons_of, with_warnings
 from requorum.run.context import Context
 from requorum.run.steps import prove as proof_step
 from requorum.run.steptype import StepType
+from requorum.shellwords import (
+    Line,
+)
 from requorum.survey.poweroff_values import PowerOff
 
 
@@ -23,7 +26,7 @@ class Back:
     warning_reasons: tuple[Reason, ...] = ()
 
 
-def by_hand(plan: Plan, _: None) -> tuple[str, ...]:
+def by_hand(plan: Plan, _: None) -> tuple[Line, ...]:
     return proof_step.by_hand(plan, None)
 
 

@@ -7,6 +7,10 @@ from requorum.run import alive, membership
 from requorum.run.by_hand import ctl
 from requorum.run.context import Context
 from requorum.run.steptype import StepType
+from requorum.shellwords import (
+    Line,
+    line,
+)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -16,8 +20,8 @@ class Removed:
     removed: str
 
 
-def by_hand(plan: Plan, _: None) -> tuple[str, ...]:
-    return (f"{ctl((plan.speaker,))} member remove {plan.replaces:x}",)
+def by_hand(plan: Plan, _: None) -> tuple[Line, ...]:
+    return (line(*ctl((plan.speaker,)), "member", "remove", f"{plan.replaces:x}"),)
 
 
 def do(context: Context, _: None) -> Removed:

@@ -6,11 +6,9 @@ theirs from a db without data, and are brought the restored db afterwards: the s
 for two.
 """
 
-import shlex
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field
 from pathlib import Path
-from shlex import quote as q
 
 from requorum.errors import Refused, RequorumError
 from requorum.etcdfiles.faults import EtcdFileError
@@ -25,6 +23,7 @@ from requorum.run.journal import Journal
 from requorum.run.steps import build_source
 from requorum.run.steptype import StepType
 from requorum.run.trial import LOG_BYTES
+from requorum.shellwords import Line, comment, line, quote
 from requorum.survey import disks
 from requorum.workbench import audit, bench
 from requorum.workbench.audit import Audit
@@ -40,13 +39,18 @@ class Restored:
     audit: Audit = field(default_factory=lambda: Audit(agree=(), differ=(), untold=()))
 
 
-def by_hand(plan: Plan, member: PlanMember) -> tuple[str, ...]:
-    line = shlex.join(command(member.tools.etcdutl, plan, member))
+def by_hand(plan: Plan, member: PlanMember) -> tuple[Line, ...]:
+    restore = line(*command(member.tools.etcdutl, plan, member))
     if member.name == plan.source_on:
-        return (line, "# the result is compared with source.db, page by page")
+        return (restore, comment("the result is compared with source.db, page by page"))
     source = plan.member(plan.source_on)
     snapshot = f"{source.host}:{work_of(source, plan.run)}/source.db"
-    return (f"# empty.db: any etcd's db, such as {q(snapshot)}; the next phase puts the restored db in its place", line)
+    return (
+        comment(
+            f"empty.db: any etcd's db, such as {quote(snapshot)}; the next phase puts the restored db in its place"
+        ),
+        restore,
+    )
 
 
 def command(etcdutl: str, plan: Plan, member: PlanMember) -> list[str]:

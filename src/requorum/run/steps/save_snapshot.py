@@ -19,6 +19,11 @@ from requorum.procedures.values import Plan
 from requorum.run.by_hand import below, ctl
 from requorum.run.context import Context
 from requorum.run.steptype import StepType
+from requorum.shellwords import (
+    BACKGROUND,
+    Line,
+    line,
+)
 
 BEGIN_SECONDS = 60.0
 NO_ROOM = ("no space left on device", "read-only file system", "disk quota exceeded")
@@ -32,8 +37,8 @@ class Begun:
     path: str
 
 
-def by_hand(plan: Plan, _: None) -> tuple[str, ...]:
-    return (f"{ctl((plan.speaker,))} snapshot save {below(plan, plan.speaker, name_of(plan))} &",)
+def by_hand(plan: Plan, _: None) -> tuple[Line, ...]:
+    return (line(*ctl((plan.speaker,)), "snapshot", "save", below(plan, plan.speaker, name_of(plan)), BACKGROUND),)
 
 
 def name_of(plan: Plan) -> str:

@@ -9,6 +9,9 @@ from requorum.procedures.values import Plan, PlanMember, parts_of
 from requorum.run.by_hand import moved
 from requorum.run.context import Context, parts, put_in, still_fenced, take_out
 from requorum.run.steptype import StepType
+from requorum.shellwords import (
+    Line,
+)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -19,7 +22,7 @@ class SetAside:
     files: tuple[str, ...] = ()
 
 
-def by_hand(plan: Plan, member: PlanMember) -> tuple[str, ...]:
+def by_hand(plan: Plan, member: PlanMember) -> tuple[Line, ...]:
     return moved(parts_of(member, plan.run, "old"))
 
 

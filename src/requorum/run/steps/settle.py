@@ -1,7 +1,6 @@
 """Before etcd stops: no writer is left, and every member has applied the same entry and answers with the same hash."""
 
 import contextlib
-import shlex
 import time
 from collections.abc import Sequence
 from dataclasses import dataclass
@@ -18,6 +17,12 @@ from requorum.run import power
 from requorum.run.by_hand import ctl
 from requorum.run.context import Context
 from requorum.run.steptype import StepType
+from requorum.shellwords import (
+    Line,
+    comment,
+    join,
+    line,
+)
 from requorum.survey.live import port_of
 
 QUIET_SECONDS = 0.2
@@ -37,12 +42,12 @@ class Settled:
     notes: tuple[str, ...] = ()
 
 
-def by_hand(plan: Plan, _: None) -> tuple[str, ...]:
-    rule = shlex.join(machine.rule(port_of(plan.speaker.config.endpoint)))
+def by_hand(plan: Plan, _: None) -> tuple[Line, ...]:
+    rule = join(["ip", "rule", "add", *machine.rule(port_of(plan.speaker.config.endpoint))])
     return (
-        f"# against clients that are left, on each host until etcd has stopped: ip rule add {rule}",
-        f"{ctl(plan.started)} endpoint status -w table  # until the applied index is one, and stays",
-        f"{ctl(plan.started)} endpoint hashkv",
+        comment(f"against clients that are left, on each host until etcd has stopped: {rule}"),
+        line(*ctl(plan.started), "endpoint", "status", "-w", "table", note="until the applied index is one, and stays"),
+        line(*ctl(plan.started, slow=True), "endpoint", "hashkv"),
     )
 
 

@@ -1,7 +1,6 @@
 """Bring the restored db to every other member at once: the same bytes everywhere, on disk before anything goes on."""
 
 from dataclasses import dataclass
-from shlex import quote as q
 from urllib.parse import urlsplit
 
 from requorum.errors import RequorumError
@@ -12,6 +11,16 @@ from requorum.run.context import Context
 from requorum.run.steps import restore_beside
 from requorum.run.steps.restore_beside import Restored, own, restored_db
 from requorum.run.steptype import StepType
+from requorum.shellwords import (
+    INTO,
+    PIPE,
+    Line,
+    Syntax,
+    comment,
+    join,
+    line,
+    operands,
+)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -24,16 +33,18 @@ class Shipped:
     bytes: int
 
 
-def by_hand(plan: Plan, _: None) -> tuple[str, ...]:
+def by_hand(plan: Plan, _: None) -> tuple[Line, ...]:
     source = plan.member(plan.source_on)
     others = [member for member in plan.started if member.name != source.name]
 
-    def db(member: PlanMember) -> str:
-        return q(f"{member.host}:{parts_of(member, plan.run, 'new')[1].kept}/db")
+    def cat(member: PlanMember, *redirect: Syntax) -> list[str]:
+        """Use ssh, because whether scp passes a path through the remote shell depends on its version."""
+        db = f"{parts_of(member, plan.run, 'new')[1].kept}/db"
+        return ["ssh", *operands(member.host, join(["cat", *redirect, db]))]
 
     return (
-        *(f"scp -3 {db(source)} {db(member)}" for member in others),
-        "# sha256sum must be the same everywhere",
+        *(line(*cat(source), PIPE, *cat(member, INTO)) for member in others),
+        comment("sha256sum must be the same everywhere"),
     )
 
 

@@ -9,6 +9,9 @@ from requorum.procedures.values import Plan, PlanMember
 from requorum.run.context import Context, folders_of
 from requorum.run.steps import pin_images
 from requorum.run.steptype import StepType
+from requorum.shellwords import (
+    Line,
+)
 
 APART = 0.7
 """Seconds between two starts. With the initial corruption check, which Kubespray switches on, members that start at the
@@ -22,7 +25,7 @@ class Started:
     already: bool
 
 
-def by_hand(_: Plan, member: PlanMember) -> tuple[str, ...]:
+def by_hand(_: Plan, member: PlanMember) -> tuple[Line, ...]:
     return kinds.by_hand(member.deployment).start(member.deployment)
 
 

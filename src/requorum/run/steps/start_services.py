@@ -3,17 +3,23 @@
 from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
-from shlex import quote as q
 
 from requorum.deployments import controlplane, kubelet, parked
 from requorum.deployments.staticpod.values import ControlPod
-from requorum.deployments.systemd.by_hand import drop_in
+from requorum.deployments.systemd.by_hand import RELOAD, drop_in, systemctl
 from requorum.hosts import units
 from requorum.hosts.connection import Connection
 from requorum.procedures.values import Plan, PlanHost, host_of
+from requorum.run.by_hand import restore_pod
 from requorum.run.context import Context
 from requorum.run.steps import pin_images, stop_services
 from requorum.run.steptype import StepType
+from requorum.shellwords import (
+    THEN,
+    Line,
+    comment,
+    line,
+)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -26,13 +32,12 @@ class Returned:
     held: tuple[str, ...] = ()
 
 
-def by_hand(plan: Plan, host: PlanHost) -> tuple[str, ...]:
+def by_hand(plan: Plan, host: PlanHost) -> tuple[Line, ...]:
     """Units come back in reverse, only those that ran or were enabled; then the pods."""
-    fences = " ".join(q(drop_in(service.unit, plan.run)) for service in host.services)
-    wanted = [q(unit) for unit in _wanted(plan, host)]
-    begin = f"systemctl start {' '.join(wanted)}" if wanted else "# nothing ran here before"
-    lines = [f"rm -f {fences}; systemctl daemon-reload", begin] if fences else []
-    return (*lines, *(controlplane.give_back_by_hand(pod, plan.run) for pod in host.pods))
+    fences, wanted = [drop_in(service.unit, plan.run) for service in host.services], _wanted(plan, host)
+    begin = line(*systemctl("start", *wanted)) if wanted else comment("nothing ran here before")
+    lines = [line("rm", "-f", *fences, THEN, *RELOAD), begin] if fences else []
+    return (*lines, *(restore_pod(pod, plan.run) for pod in host.pods))
 
 
 def do(context: Context, host: PlanHost) -> Returned:

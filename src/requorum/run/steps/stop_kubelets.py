@@ -5,9 +5,12 @@ from requorum.procedures.values import Plan, PlanHost
 from requorum.run import power
 from requorum.run.context import Context
 from requorum.run.steptype import StepType
+from requorum.shellwords import (
+    Line,
+)
 
 
-def by_hand(_: Plan, host: PlanHost) -> tuple[str, ...]:
+def by_hand(_: Plan, host: PlanHost) -> tuple[Line, ...]:
     return power.stop_by_hand(host, KUBELETS)
 
 

@@ -2,18 +2,23 @@
 
 from dataclasses import dataclass
 from pathlib import Path
-from shlex import quote as q
 
 from requorum.deployments import controlplane, kinds, parked
 from requorum.deployments.runnames import is_power_run
 from requorum.deployments.staticpod.values import ControlPod
+from requorum.deployments.systemd.by_hand import systemctl
 from requorum.deployments.values import BY_HAND
 from requorum.hosts import units
 from requorum.hosts.connection import Connection
 from requorum.procedures.values import Plan, PlanHost, PlanMember
 from requorum.run.alive import refuse_living
+from requorum.run.by_hand import fence_pod, stop_pod
 from requorum.run.context import Context
 from requorum.run.steptype import StepType
+from requorum.shellwords import (
+    Line,
+    line,
+)
 from requorum.survey.evidence import Service
 
 
@@ -24,13 +29,12 @@ class Stopped:
     stopped: tuple[str, ...] = ()
 
 
-def by_hand(plan: Plan, host: PlanHost) -> tuple[str, ...]:
+def by_hand(plan: Plan, host: PlanHost) -> tuple[Line, ...]:
     """Pods and units are stopped in their order."""
-    names = " ".join(q(service.unit) for service in host.services)
-    lines = [controlplane.fence_by_hand(pod, plan.run) for pod in host.pods]
-    lines += [f"systemctl stop {names}  # and a fence for each, as for etcd"] if names else []
-    lines += [controlplane.stop_by_hand(pod) for pod in host.pods]
-    return tuple(lines)
+    names = [service.unit for service in host.services]
+    lines = [fence_pod(pod, plan.run) for pod in host.pods]
+    lines += [line(*systemctl("stop", *names), note="and a fence for each, as for etcd")] if names else []
+    return (*lines, *map(stop_pod, host.pods))
 
 
 def do(context: Context, host: PlanHost) -> Stopped:

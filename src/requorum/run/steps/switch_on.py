@@ -6,10 +6,13 @@ from requorum.procedures.values import Plan, PlanMember
 from requorum.run.context import Context
 from requorum.run.steps import start, stop_services
 from requorum.run.steptype import StepType
+from requorum.shellwords import (
+    Line,
+)
 from requorum.survey.evidence import is_power_run
 
 
-def by_hand(plan: Plan, member: PlanMember) -> tuple[str, ...]:
+def by_hand(plan: Plan, member: PlanMember) -> tuple[Line, ...]:
     typed, by = kinds.by_hand(member.deployment), member.deployment.fenced_by
     return (*(typed.lift(member.deployment, by, {}, {}, member.config) if by else ()), *start.by_hand(plan, member))
 

@@ -1,7 +1,6 @@
 """Unlock a member at the end."""
 
 from dataclasses import dataclass
-from shlex import quote as q
 
 from requorum.deployments import kinds
 from requorum.hosts import units
@@ -9,6 +8,10 @@ from requorum.procedures.values import Plan, PlanMember
 from requorum.run import lock
 from requorum.run.context import Context
 from requorum.run.steptype import StepType
+from requorum.shellwords import (
+    Line,
+    line,
+)
 from requorum.survey import poweroff
 
 
@@ -19,8 +22,8 @@ class Unlocked:
     kept: str
 
 
-def by_hand(_: Plan, member: PlanMember) -> tuple[str, ...]:
-    return (f"rm -f {q(member.place.work + '/lock.json')}",)
+def by_hand(_: Plan, member: PlanMember) -> tuple[Line, ...]:
+    return (line("rm", "-f", lock.path_of(member)),)
 
 
 def do(context: Context, member: PlanMember) -> Unlocked:

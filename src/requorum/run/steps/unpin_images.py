@@ -1,14 +1,19 @@
 """Leave the images to kubelet again, now that their pods are back."""
 
 from dataclasses import dataclass
-from shlex import quote as q
 
 from requorum.deployments import kinds
+from requorum.deployments.staticpod.by_hand import CTR
 from requorum.hosts import images
 from requorum.procedures.values import Plan, PlanHost, images_of
 from requorum.run.context import Context
 from requorum.run.steps import pin_images
 from requorum.run.steptype import StepType
+from requorum.shellwords import (
+    Line,
+    line,
+    operands,
+)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -18,8 +23,8 @@ class Unpinned:
     kept: bool
 
 
-def by_hand(plan: Plan, host: PlanHost) -> tuple[str, ...]:
-    return tuple(f"ctr -n k8s.io images label {q(image)} {images.PIN}=" for image in images_of(plan, host))
+def by_hand(plan: Plan, host: PlanHost) -> tuple[Line, ...]:
+    return tuple(line(*CTR, "images", "label", *operands(image, f"{images.PIN}=")) for image in images_of(plan, host))
 
 
 def do(context: Context, host: PlanHost) -> Unpinned:

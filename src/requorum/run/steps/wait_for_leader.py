@@ -4,8 +4,13 @@ from dataclasses import dataclass
 
 from requorum.procedures.values import Plan
 from requorum.proof import prove
+from requorum.run.by_hand import ctl
 from requorum.run.context import Context
 from requorum.run.steptype import StepType
+from requorum.shellwords import (
+    Line,
+    line,
+)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -15,9 +20,9 @@ class Led:
     healthy: tuple[str, ...]
 
 
-def by_hand(plan: Plan, _: None) -> tuple[str, ...]:
-    first = ",".join(member.config.endpoint for member in plan.members if member.name in plan.first)
-    return (f"etcdctl --endpoints={first} endpoint health  # until every one is healthy",)
+def by_hand(plan: Plan, _: None) -> tuple[Line, ...]:
+    first = [member for member in plan.members if member.name in plan.first]
+    return (line(*ctl(first), "endpoint", "health", note="until every one is healthy"),)
 
 
 def do(context: Context, _: None) -> Led:

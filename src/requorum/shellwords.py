@@ -1,0 +1,95 @@
+"""Build the shell commands that requorum prints. A name or path stays data when the operator pastes them.
+
+The result is always one line of printable characters, so no output format has to alter it. Commands that requorum runs
+itself use :mod:`shlex` instead, because a host's ``sh`` may lack ``$'...'``.
+"""
+
+from __future__ import annotations
+
+import itertools
+import re
+import shlex
+from collections.abc import Iterable
+from dataclasses import dataclass
+from pathlib import PurePath
+from typing import NewType
+
+Line = NewType("Line", str)
+"""A line of a runbook. Only this module makes one, so mypy rejects a line that was formatted by hand."""
+
+
+@dataclass(frozen=True)
+class Syntax:
+    """Text that the shell is meant to interpret. Never make one from a name or a path."""
+
+    text: str
+
+
+THEN, AND, PIPE, INTO, BACKGROUND = Syntax(";"), Syntax("&&"), Syntax("|"), Syntax(">"), Syntax("&")
+
+
+def quote(word: str | PurePath) -> str:
+    """Quote one word. Line breaks, escapes and other invisible characters are written as octal bytes."""
+    runs = [(visible, "".join(chars)) for visible, chars in itertools.groupby(str(word), str.isprintable)]
+    return "".join(shlex.quote(text) if visible else _octal(text) for visible, text in runs) or "''"
+
+
+def _octal(text: str) -> str:
+    try:
+        raw = text.encode("utf-8", "surrogateescape")
+    except UnicodeEncodeError:  # a lone surrogate from JSON, which stands for no byte
+        raw = text.encode("utf-8", "surrogatepass")
+    return "$'" + "".join(f"\\{byte:03o}" for byte in raw) + "'"
+
+
+def join(words: Iterable[str | PurePath | Syntax]) -> str:
+    """Quote an argv list."""
+    texts = (("" if word == THEN else " ") + (word.text if isinstance(word, Syntax) else quote(word)) for word in words)
+    return "".join(texts)[1:]
+
+
+def line(*words: str | PurePath | Syntax, note: str = "") -> Line:
+    """Return a command, with ``note`` as its comment."""
+    return Line(join(words) + (f"  {comment(note)}" if note else ""))
+
+
+def comment(text: str) -> Line:
+    """Return a comment that no character of ``text`` can end."""
+    return Line("# " + "".join(char if char.isprintable() else ascii(char)[1:-1] for char in text))
+
+
+def chain(*lines: Line) -> Line:
+    """Join commands so that each runs only if the previous one succeeded. Only the last may have a comment."""
+    return Line(" && ".join(lines))
+
+
+def matching(directory: str, pattern: str) -> Syntax:
+    """Return a glob for the files in ``directory``; only ``pattern`` is expanded."""
+    return Syntax(f"{quote(directory)}/{pattern}")
+
+
+def operands(*names: str) -> tuple[str, ...]:
+    """Return the last arguments of a command, after ``--`` if one of them looks like an option."""
+    return ("--", *names) if any(name.startswith("-") for name in names) else names
+
+
+def operand(name: str) -> str:
+    """Quote the last argument of a command that a message suggests."""
+    return join(operands(name))
+
+
+def literal_pattern(text: str) -> str:
+    """Return a POSIX extended regular expression that matches ``text``, as pkill needs it."""
+    return re.sub(r"[\\.\[()*+?{|^$]", r"\\\g<0>", text)
+
+
+def requorum(*words: str) -> str:
+    """Return a requorum command. The name for ``member replace`` must be the third word."""
+    if words[:2] == ("member", "replace") and words[2].startswith("-"):
+        words = (*words[:2], *words[3:], "--", words[2])
+    return join(("requorum", *words))
+
+
+def in_ascii(command: str) -> str:
+    """Rewrite a line of this module for a terminal that lacks its characters. They occur only in single quotes and comments."""
+    return re.sub(r"[^\x00-\x7f]+", lambda match: f"'{_octal(match[0])}'", command)
