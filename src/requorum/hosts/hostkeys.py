@@ -77,7 +77,7 @@ def _with_key(new: _New) -> _New:
         # ssh hands out a key only by accepting it: into this file, which no connection looks at, and without logging in.
         first = [f"UserKnownHostsFile={path}", "GlobalKnownHostsFile=/dev/null", "StrictHostKeyChecking=accept-new"]
         first += ["UpdateHostKeys=no", "PreferredAuthentications=none"]
-        _run([*openssh.client_args(new.address, Path(folder, "none"), master=False, first=first), "true"])
+        _run([*openssh.client_args(new.address, Path("none"), master=False, first=first), "true"])
         lines = path.read_text() if path.is_file() else ""
         prints = _ENTRY.findall(_run(["ssh-keygen", "-l", "-f", str(path)])) if lines else []
     return _New(

@@ -180,4 +180,4 @@ def clock() -> float:
 def clocks() -> tuple[float, float, float]:
     """In seconds: the wall clock, how long this host has been awake since its boot, and how long suspended."""
     awake = time.monotonic()
-    return time.time(), awake, time.clock_gettime(time.CLOCK_BOOTTIME) - awake
+    return time.time(), awake, time.clock_gettime(getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC)) - awake

@@ -199,7 +199,7 @@ def _run(
         raise programs.TimedOut(words, f"did not end within {seconds:.0f} s", err)
     if status in (126, 127):
         raise programs.NotFound(words, f"cannot be run: {err or 'it is not there'}")
-    if 128 < status <= 128 + signal.SIGRTMAX:
+    if 128 < status <= 128 + 64:  # Linux's SIGRTMAX, whatever this machine runs
         raise programs.Killed(words, f"was killed by signal {status - 128}", err)
     if status:
         raise programs.ExitedNonZero(words, f"failed with status {status}", err or out.decode(errors="replace"))

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING
 from requorum.errors import RequorumError, Unreachable, UsageError
 from requorum.etcd import binaries
 from requorum.etcd.binaries import Binaries
-from requorum.hosts import hostkeys, net
+from requorum.hosts import hostkeys, net, system
 from requorum.hosts.address import Address
 from requorum.hosts.connection import Connections
 from requorum.hosts.everywhere import at_once
@@ -79,6 +79,7 @@ def opened(at: Where, powered_off: Sequence[str] = ()) -> Iterator[World]:
     for note, names in _grouped(inventory.notes).items():
         at.tell(f"note: {', '.join(names) + ': ' if names else ''}{note}")
     plain = any(not host.etcd.supervised for host in inventory.hosts)
+    _require_linux_binaries(at, plain=plain)
     programs = find_programs(at.etcd_dir, inventory) if plain or at.etcd_dir else None
     addresses = {host.name: host.address for host in inventory.hosts}
     off = [*powered_off, *(host.name for host in inventory.hosts if host.member in powered_off)]
@@ -132,11 +133,21 @@ def absent(connections: Connections, without: Sequence[str] = ()) -> dict[str, s
 
 def programs_of_plan(plan: "Plan", at: Where) -> Binaries | None:
     """etcd's programs on this machine that replace those of a plan, where they were named."""
+    plain = any(not member.deployment.supervised for member in plan.members)
+    _require_linux_binaries(at, plain=plain)
     if at.etcd_dir:
         return binaries.find([str(at.etcd_dir)])
-    if any(not member.deployment.supervised for member in plan.members) and plan.tools:
+    if plain and plan.tools:
         return binaries.find([plan.tools])
     return None
+
+
+def _require_linux_binaries(at: Where, *, plain: bool) -> None:
+    """Refuse on macOS what needs etcd binaries that run both on this machine and on the hosts."""
+    if plain:
+        system.require_linux("an inventory of plain etcd processes")
+    if at.etcd_dir:
+        system.require_linux("--etcd-dir", "install the binaries on a host, or run this command on a Linux machine")
 
 
 def find_programs(named: Path | None, of: Inventory | None) -> Binaries:
