@@ -106,6 +106,7 @@ def prepare(everything: bool) -> None:
     if everything:
         for minor in walreaders.MODULES:
             walreaders.program_of(minor)
+        python38.pypy()
         crictl.built()
         containerd.built()
         for tag in roles.TAGS:

@@ -24,7 +24,7 @@ NEEDED = {
 }
 """Programs that the lab runs on this machine, and the Debian package that has each."""
 
-FOR_TESTS = {"groff": "groff-base", "umoci": "umoci", "fish": "fish", "zsh": "zsh"}
+FOR_TESTS = {"groff": "groff-base", "umoci": "umoci", "fish": "fish", "zsh": "zsh", "lsof": "lsof"}
 """The same for programs that only tests run."""
 
 RELEASE = "bookworm"

@@ -47,6 +47,7 @@ def rehearse(
     """
     from requorum.cli import render, screen
     from requorum.etcd import binaries
+    from requorum.hosts import system
     from requorum.rehearsal import local_etcd, scenarios
     from requorum.rehearsal.rehearse import rehearse as play
 
@@ -56,6 +57,7 @@ def rehearse(
             made.add_row(scenario.name, scenario.about)
         screen.console().print(made)
         return
+    system.require_linux("a rehearsal")
     count = int(members)
     wanted = _wanted(names, every, count)
     seed = random.SystemRandom().randrange(1 << 31) if seed is None else seed

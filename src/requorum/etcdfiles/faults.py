@@ -1,5 +1,6 @@
 """What can be wrong with a file: one error for "cannot be read at all", one value for each damaged place in it."""
 
+import contextlib
 import errno
 import os
 import stat
@@ -7,7 +8,7 @@ import time
 from dataclasses import dataclass
 from typing import Literal, Optional, Set
 
-BAD_SECTOR = (errno.EIO, errno.ENODATA, errno.EBADMSG, errno.EUCLEAN)
+BAD_SECTOR = (errno.EIO, errno.ENODATA, errno.EBADMSG, getattr(errno, "EUCLEAN", errno.EIO))
 """What reading says of a bad sector, and of a block whose checksum or whose place the file system finds wrong."""
 BLOCK = 4096
 """Files are read by the kernel in pages: one bad sector costs a page."""
@@ -80,6 +81,12 @@ def next_data(fd: int, offset: int) -> Optional[int]:
         return max(offset, os.lseek(fd, offset, os.SEEK_DATA))
     except OSError as err:
         return None if err.errno == errno.ENXIO else offset
+
+
+def advise(fd: int, advice: Literal["WILLNEED", "DONTNEED"], offset: int = 0, size: int = 0) -> None:
+    """Give the page cache a hint about a file, if the system takes hints. macOS does not."""
+    with contextlib.suppress(AttributeError, OSError):
+        os.posix_fadvise(fd, offset, size, getattr(os, f"POSIX_FADV_{advice}"))
 
 
 def end_of_data(fd: int) -> int:

@@ -27,8 +27,8 @@ class _Fork(NamedTuple):
 
 
 def processors() -> int:
-    """How many processes can work at the same time."""
-    return min(len(os.sched_getaffinity(0)), MOST)
+    """How many processes can work at the same time. One on macOS, where a fork without exec is not safe."""
+    return min(len(os.sched_getaffinity(0)), MOST) if hasattr(os, "sched_getaffinity") else 1
 
 
 @contextlib.contextmanager

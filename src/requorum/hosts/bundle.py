@@ -26,12 +26,14 @@ SENT = (
     "hosts/files.py",
     "hosts/images.py",
     "hosts/linefile.py",
+    "hosts/lsof.py",
     "hosts/memberfiles.py",
     "hosts/old_python.py",
     "hosts/openfiles.py",
     "hosts/processes.py",
     "hosts/programs.py",
     "hosts/setaside.py",
+    "hosts/system.py",
     "etcd/__init__.py",
     "etcd/binaries.py",
     "etcd/client.py",
@@ -129,26 +131,34 @@ def _compiled(path: Path, source: bytes) -> bytes:
 
 
 BOOT = """
-import gc, sys
-gc.set_threshold(20000)
+import sys
 def none(why):
     sys.stderr.write("requorum: its Python %d.%d %s\\n" % (sys.version_info[:2] + (why,)))
     sys.exit(97)
 if sys.version_info < (3, 8): none("is older than 3.8")
+# PyPy lacks many system calls, and does not close a file when its last reference is dropped.
+if sys.implementation.name != "cpython": none("is %s, not CPython" % sys.implementation.name)
 try:
+    import gc
+    gc.set_threshold(20000)
     import array, base64, calendar, contextlib, fcntl, hashlib, importlib.util, os, pickle, random, signal
-    import socket, ssl, struct, subprocess, threading, typing, urllib.parse, zipimport, zlib
+    import pwd, select, socket, ssl, struct, subprocess, threading, typing, urllib.parse, zipimport, zlib
     for name in ("pathlib", "tempfile"):  # importing these may need a substitute
         if not importlib.util.find_spec(name): none("has no module " + name)
+    for name in ("O_ACCMODE", "SEEK_DATA", "ST_RDONLY", "fork", "listxattr", "posix_fallocate", "preadv", "statvfs"):
+        if not hasattr(os, name): none("has no os." + name)
     if not hasattr(os, "memfd_create"):  # a Python built against an old C library
         import ctypes
         if not hasattr(ctypes.CDLL(None), "memfd_create"): none("has no memfd_create")
         os.memfd_create = lambda name: ctypes.CDLL(None).memfd_create(name.encode(), 1)
+    fd = os.memfd_create("requorum")
+    os.stat("/proc/self/fd/%d" % fd)
 except ImportError as err:
     none("has no module %s" % err.name)
+except Exception as err:
+    none("does not work: %r" % err)
 sys.dont_write_bytecode = True
 size = int(sys.stdin.buffer.readline())
-fd = os.memfd_create("requorum")
 with open(fd, "wb", closefd=False) as file: file.write(sys.stdin.buffer.read(size))
 sys.path.insert(0, "/proc/self/fd/%d" % fd)
 sys.path.append("/proc/self/fd/%d/requorum/hosts/substitutes" % fd)

@@ -5,10 +5,8 @@ This machine is one too. A function of ours runs on a host as it runs here: the 
 
 import contextlib
 import functools
-import json
 import os
 import secrets
-import shlex
 import tempfile
 import threading
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
@@ -16,10 +14,11 @@ from pathlib import Path
 from typing import IO, ParamSpec, Protocol, Self, TypeVar
 
 from requorum.errors import Unreachable
-from requorum.hosts import activity, bundle, busy, openssh, trace
+from requorum.hosts import activity, bundle, busy, openssh, system, trace
 from requorum.hosts.address import Address
 from requorum.hosts.channel import Channel
 from requorum.hosts.everywhere import at_once
+from requorum.hosts.interpreters import Interpreters, read_greeting
 from requorum.hosts.rootshells import RootShells
 from requorum.hosts.shell import Shell, tag_of
 
@@ -29,18 +28,8 @@ Tell = Callable[[str], object]
 """Told whom is waited for."""
 
 HELLO_SECONDS = 45.0
-_PYTHONS = ("python3", "/usr/bin/python3", "/usr/libexec/platform-python", "/opt/bin/python")
-
-
-_START = """for p in {}; do command -v "$p" >/dev/null 2>&1 || continue; "$p" -I -u -c "$1"
-status=$?; [ $status = 97 ] || exit $status; done
-echo '{{"no_python": '$$'}}'; exec env "$2" cat > /dev/null"""
-"""Start the agent. Without a Python the session tells its pid, stays open and carries the others, with the tag that ``$2``
-assigns."""
-
-
-_WHY = "requorum: "
-"""What a Python that will not do begins its reason with."""
+_MAX_TMPDIR_BYTES = 64
+"""A socket's path has at most 103 bytes on macOS and 107 on Linux. Our names take up to 18, and ssh appends 17."""
 _EARLIER_WORK = "the end of an earlier connection's work"
 SUDO_UNRESOLVED = (
     f"sudo is unable to resolve the host's name, so each sudo call may wait for DNS; {openssh.RESOLVE_HINT}"
@@ -148,14 +137,14 @@ class OverSsh:
         self._master_tag = ""
         self._master_pid = 0
         self._shells = RootShells(name, functools.partial(self._session, tagged=False), lambda: self._tag)
-        self._unfit_python = ""
+        self._pythons = Interpreters(address.python)
         self.sudo_unresolved = False
         """Whether sudo has said that it cannot resolve the host's own name."""
 
     @property
     def why_bare(self) -> str:
         """Why the Python that is there will not do."""
-        return self._unfit_python if self._shell is not None else ""
+        return self._pythons.rejection if self._shell is not None else ""
 
     def call(self, function: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
         """Send it, and wait as long as the function may take."""
@@ -210,9 +199,8 @@ class OverSsh:
         return "sudo" if self.control.exists() else "ssh login"
 
     def _on_error_line(self, line: str) -> None:
-        if line.startswith(_WHY):
-            self._unfit_python = self._unfit_python or line.removeprefix(_WHY)
-        elif line.startswith(openssh.UNRESOLVED) and not self.sudo_unresolved:
+        self._pythons.note(line)
+        if line.startswith(openssh.UNRESOLVED) and not self.sudo_unresolved:
             self.sudo_unresolved = True
             self._tell(f"warning: {self.name}: {SUDO_UNRESOLVED}")
 
@@ -261,14 +249,13 @@ class OverSsh:
 
     def _log_in(self) -> openssh.Session:
         """Start ssh, and through it a Python that waits for the agent's code."""
-        pythons = " ".join(shlex.quote(python) for python in (self.address.python, *_PYTHONS) if python)
         argv = openssh.client_args(self.address, self.control, master=True)
         with contextlib.suppress(FileNotFoundError):
             self.control.unlink()  # of a master that died
         trace.command("this machine", argv)
         self._master_tag = secrets.token_hex(8)
         words = [bundle.BOOT, f"{openssh.TAG}={tag_of(self._master_tag)}"]
-        command = openssh.as_root(_START.format(pythons), words, password=bool(self.password))
+        command = openssh.as_root(self._pythons.script(), words, password=bool(self.password))
         return openssh.Session(argv, command, self.password, self._on_error_line)
 
     def _open(self) -> tuple[openssh.Session, bool]:
@@ -280,21 +267,19 @@ class OverSsh:
             with activity.waiting(self.name, self._login_stage):
                 if begun is None:
                     _send_agent(session)
-                line = session.stdout.readline(4096)
+                hello, banner = read_greeting(session.stdout)
         finally:
             timer.cancel()
-        try:
-            hello = json.loads(line) if line else {}
-        except ValueError:
-            hello = {}
         if "hello" in hello:
             return session, True
         if "no_python" in hello and isinstance(hello["no_python"], int):
             self._tag, self._master_pid = tag_of(self._master_tag), hello["no_python"]
             return session, False
-        session.process.kill()
         session.end()
-        raise openssh.why(self.name, self.address, session.said() or line.decode(errors="replace"))
+        # Once an agent has run here, the shell is no substitute: it would not wait for that agent's unfinished work.
+        if self._channel is None and self._pythons.drop_broken(session.said()):
+            return self._open()
+        raise openssh.why(self.name, self.address, session.said() or banner)
 
     def hold(self, path: str) -> None:
         """Be the only one that acts there, on every connection from now on."""
@@ -349,13 +334,20 @@ class OverSsh:
             self._master = None
 
 
+def _socket_directory() -> tempfile.TemporaryDirectory[str]:
+    """Create a private directory for control sockets, in /tmp if TMPDIR is too long or has a ``%``, which ssh would expand."""
+    parent = tempfile.gettempdir()
+    usable = len(os.fsencode(parent)) <= _MAX_TMPDIR_BYTES and "%" not in parent
+    return tempfile.TemporaryDirectory(prefix="rq-", dir=parent if usable else "/tmp")  # noqa: S108
+
+
 class Connections:
     """One connection for each host of a cluster; each is made when it is first needed."""
 
     def __init__(self, addresses: Mapping[str, Address], password: str = "", tell: Tell = str) -> None:
-        remote = any(not address.local for address in addresses.values())
-        # A socket's path must be short; nothing is made where all is on this machine.
-        self._folder = tempfile.TemporaryDirectory(prefix="rq-") if remote else None
+        if local := [name for name, address in addresses.items() if address.local]:
+            system.require_linux(f"a local host ({', '.join(local)})")
+        self._folder = _socket_directory() if len(local) < len(addresses) else None
         folder = Path(self._folder.name) if self._folder else Path()
         self._all: dict[str, Connection] = {
             name: Here(name, tell) if address.local else OverSsh(name, address, folder / str(number), password, tell)

@@ -19,6 +19,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from requorum.errors import RequorumError
+from requorum.etcdfiles.faults import advise
 from requorum.hosts.bounds import within
 
 _BLOCK = 1 << 20
@@ -132,8 +133,7 @@ def _fill(peer: ssl.SSLSocket, view: memoryview) -> int:
 def _write_back(fd: int, offset: int, count: int) -> None:
     """Have the disk work while more arrives, so that the fsync at the end finds little left. Linux begins to write such pages,
     and keeps them: only clean ones are dropped (posix_fadvise(2))."""
-    with contextlib.suppress(OSError):
-        os.posix_fadvise(fd, offset, count, os.POSIX_FADV_DONTNEED)
+    advise(fd, "DONTNEED", offset, count)
 
 
 @within(3600.0)

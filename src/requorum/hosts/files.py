@@ -231,9 +231,14 @@ def copy_durably(source: Path, target: Path, mode: int = 0o600) -> None:
     fsync_dir(target.parent)
 
 
+def xattr_names(path: Path) -> list[str]:
+    """Return the names of a file's extended attributes, without following a link. Python reads them only on Linux."""
+    return os.listxattr(path, follow_symlinks=False) if hasattr(os, "listxattr") else []
+
+
 def copy_xattrs(source: Path, target: Path) -> None:
     """Give a file the extended attributes of another, as far as the kernel lets anybody."""
-    for name in os.listxattr(source, follow_symlinks=False):
+    for name in xattr_names(source):
         with contextlib.suppress(PermissionError):  # security.* labels that only the kernel may set
             os.setxattr(target, name, os.getxattr(source, name, follow_symlinks=False), follow_symlinks=False)
 

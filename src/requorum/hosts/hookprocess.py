@@ -65,11 +65,11 @@ def run_here(
     output = bytearray()
     with child:
         try:
-            exited = _collect(child.pid, child.stdout.fileno(), output, seconds, interrupted)
+            exited = _collect(child, child.stdout.fileno(), output, seconds, interrupted)
             stopped = interrupted()
             if not exited:
                 _signal_group(child.pid, signal.SIGTERM)
-                _collect(child.pid, child.stdout.fileno(), output, GRACE_SECONDS, lambda: False)
+                _collect(child, child.stdout.fileno(), output, GRACE_SECONDS, lambda: False)
         finally:
             _signal_group(child.pid, signal.SIGKILL)
     text = output.decode(errors="replace")
@@ -78,11 +78,20 @@ def run_here(
     return Ended(how="exited", status=128 - child.returncode if child.returncode < 0 else child.returncode, output=text)
 
 
-def _collect(pid: int, pipe: int, output: bytearray, seconds: float, interrupted: Callable[[], bool]) -> bool:
-    """Read a child's output until it exits; return whether it did. It is not reaped, so its group id stays reserved."""
+def _has_exited(child: subprocess.Popen[bytes]) -> bool:
+    """Return whether a child has exited. If possible it is not reaped, so that its group id stays reserved."""
+    if not hasattr(os, "waitid"):  # macOS before Python 3.13
+        return child.poll() is not None
+    return os.waitid(os.P_PID, child.pid, os.WEXITED | os.WNOHANG | os.WNOWAIT) is not None
+
+
+def _collect(
+    child: subprocess.Popen[bytes], pipe: int, output: bytearray, seconds: float, interrupted: Callable[[], bool]
+) -> bool:
+    """Read a child's output until it exits; return whether it did."""
     deadline, pipes = time.monotonic() + seconds, [pipe]
     while True:
-        exited = os.waitid(os.P_PID, pid, os.WEXITED | os.WNOHANG | os.WNOWAIT) is not None
+        exited = _has_exited(child)
         if select.select(pipes, [], [], 0 if exited else _POLL_SECONDS)[0]:
             chunk = os.read(pipe, 1 << 20)  # all that a pipe can hold
             output += chunk

@@ -15,6 +15,7 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from requorum.etcdfiles import ownfiles
+from requorum.etcdfiles.faults import advise
 from requorum.hosts import files
 from requorum.hosts.bounds import within
 from requorum.hosts.files import copy_durably, copy_xattrs, fsync_dir, make_dir, own_like, part_of, remove_made
@@ -131,7 +132,7 @@ def difference(source: Path, copied: Path, *, log: bool) -> str:
         return min(set(names) ^ set(others))
     for name in names:
         with open(copied / name, "rb") as file:
-            os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
+            advise(file.fileno(), "DONTNEED")
         if not files.same_content(source / name, copied / name):
             return name
     return ""
@@ -221,7 +222,8 @@ def trial(folder: Path, kept: Path, room: int) -> str:
 def _bring(folder: Path, probe: Path) -> None:
     """Make a file in a folder that gets its name in another: what forbids a rename forbids this."""
     try:
-        fd = os.open(folder, os.O_TMPFILE | os.O_WRONLY | os.O_CLOEXEC, 0o600)
+        # Without the flag, opening a directory for writing fails with EISDIR.
+        fd = os.open(folder, getattr(os, "O_TMPFILE", 0) | os.O_WRONLY | os.O_CLOEXEC, 0o600)
     except OSError as err:
         if err.errno not in (errno.EOPNOTSUPP, errno.EISDIR, errno.EINVAL):
             raise
@@ -239,7 +241,7 @@ def _bring(folder: Path, probe: Path) -> None:
 def _reserve(path: Path, size: int) -> None:
     fd = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_CLOEXEC, 0o600)
     try:
-        if size:
+        if size and hasattr(os, "posix_fallocate"):
             os.posix_fallocate(fd, 0, size)
     finally:
         os.close(fd)

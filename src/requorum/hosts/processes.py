@@ -1,4 +1,4 @@
-"""Which process uses a member's files, found without touching them: /proc only, no lock is tried."""
+"""Which process uses a member's files, found without touching them: by /proc or lsof; no lock is tried."""
 
 from __future__ import annotations
 
@@ -7,16 +7,18 @@ import os
 import signal
 import subprocess
 import time
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
 from requorum.errors import RequorumError
-from requorum.hosts import etcdargs, openfiles, programs
+from requorum.hosts import etcdargs, lsof, openfiles, programs, system
 from requorum.hosts.bounds import made_of_parts, part, within
 
 _LISTEN = "0A"
 STOP_SECONDS = 20.0
+_GONE_OR_HIDDEN = (FileNotFoundError, ProcessLookupError, PermissionError)
+"""The process has ended, or is another user's. Any other error in /proc is a failed probe."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -37,6 +39,9 @@ class Holder:
 def holders_of(folders: list[Path]) -> tuple[Holder, ...]:
     """Every process but this one that has a file below ``folders`` open for writing, or locked; and every etcd that was
     started on one of them, or whose open files were there: they may have been deleted, or moved, while it ran."""
+    if not system.has_proc():
+        writers = lsof.writers([path for path in _files_of(folders) if os.path.exists(path)])
+        return tuple(Holder(pid=pid, command=name, locks=False, ports=()) for pid, name in sorted(writers.items()))
     inodes = inodes_of(folders)
     locking = _locking(inodes)
     pids: dict[int, bool] = dict.fromkeys(locking, True)
@@ -97,7 +102,7 @@ def threads_of(pid: int) -> tuple[Thread, ...]:
     with contextlib.suppress(OSError):
         paths = list(Path(f"/proc/{pid}/task").glob("*/status"))
     for path in paths:
-        with contextlib.suppress(OSError):
+        with contextlib.suppress(*_GONE_OR_HIDDEN):
             says = dict(line.split(":", 1) for line in path.read_text().splitlines() if ":" in line)
             waits = int(says.get("voluntary_ctxt_switches", 0))
             threads.append(Thread(pid=pid, id=int(path.parent.name), state=says["State"].split()[0], waits=waits))
@@ -107,19 +112,21 @@ def threads_of(pid: int) -> tuple[Thread, ...]:
 _PARTS = ("member/snap", "member/wal", "snap", "wal")
 
 
-def inodes_of(folders: list[Path]) -> set[tuple[int, int]]:
-    """Every file where etcd keeps its own in some data dirs (links on the way are followed), as the file system numbers it;
-    every file below any other folder."""
-    inodes = set()
+def _files_of(folders: list[Path]) -> Iterator[str]:
+    """Yield the files in etcd's subdirectories of each data dir (following links), and all files below any other directory."""
     inner = {path: [path / part for part in _PARTS if (path / part).is_dir()] for path in folders}
     for top in (place for path in folders for place in inner[path] or [path]):
         for folder, _, names in os.walk(top):
-            for name in names:
-                try:
-                    info = os.lstat(os.path.join(folder, name))
-                except OSError:
-                    continue
-                inodes.add((info.st_dev, info.st_ino))
+            yield from (os.path.join(folder, name) for name in names)
+
+
+def inodes_of(folders: list[Path]) -> set[tuple[int, int]]:
+    """Return the device and inode of each of etcd's files in ``folders``."""
+    inodes = set()
+    for path in _files_of(folders):
+        with contextlib.suppress(OSError):
+            info = os.lstat(path)
+            inodes.add((info.st_dev, info.st_ino))
     return inodes
 
 
@@ -129,7 +136,7 @@ def _locking(inodes: set[tuple[int, int]]) -> set[int]:
     numbers = {inode for _, inode in inodes}
     try:
         lines = Path("/proc/locks").read_text().splitlines()
-    except OSError:
+    except (FileNotFoundError, PermissionError):  # sandboxes hide it; the open files still show the holders
         return pids
     for line in lines:
         fields = line.split()
@@ -150,7 +157,7 @@ def _writes(pid: str, inodes: set[tuple[int, int]]) -> bool:
     paths."""
     try:
         names = os.listdir(f"/proc/{pid}/fd")
-    except OSError:
+    except _GONE_OR_HIDDEN:
         return False
     for name in names:
         try:
@@ -192,13 +199,12 @@ def age_of(pid: int) -> float:
 
 def _ports(pid: int) -> tuple[int, ...]:
     sockets = set()
-    try:
+    with contextlib.suppress(*_GONE_OR_HIDDEN):
         for name in os.listdir(f"/proc/{pid}/fd"):
-            target = os.readlink(f"/proc/{pid}/fd/{name}")
-            if target.startswith("socket:["):
-                sockets.add(target[8:-1])
-    except OSError:
-        return ()
+            with contextlib.suppress(FileNotFoundError):  # closed since the listing
+                target = os.readlink(f"/proc/{pid}/fd/{name}")
+                if target.startswith("socket:["):
+                    sockets.add(target[8:-1])
     ports = set()
     for table in ("tcp", "tcp6"):
         try:
@@ -271,7 +277,7 @@ def commands() -> tuple[Command, ...]:
     for entry in Path("/proc").iterdir():
         if not entry.name.isdigit():
             continue
-        with contextlib.suppress(OSError):
+        with contextlib.suppress(*_GONE_OR_HIDDEN):
             raw = (entry / "cmdline").read_bytes().rstrip(b"\0")
             if raw:
                 words = tuple(raw.decode(errors="replace").split("\0"))

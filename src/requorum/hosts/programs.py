@@ -13,11 +13,11 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
-from requorum.hosts import bounds
+from requorum.hosts import bounds, system
 from requorum.hosts.bounds import part, within
 
 _PRCTL = getattr(ctypes.CDLL(None), "prctl", None)
-"""None on a Python without ctypes."""
+"""None on macOS, and on a Python without ctypes."""
 _PR_SET_PDEATHSIG = 1
 _RUNNING: set[int] = set()
 """The programs that this process waits for."""
@@ -95,7 +95,7 @@ def run(
             env={"PATH": PATH, **(env or {})},
             cwd=cwd,
             start_new_session=True,
-            preexec_fn=die_with_parent if tied else None,
+            preexec_fn=die_with_parent if tied and _PRCTL is not None else None,
         )
     except OSError as err:
         raise NotFound(args, f"cannot be run: {err.strerror}") from err
@@ -136,6 +136,10 @@ def end_all() -> int:
 
 def _kill_with_children(leader: int) -> None:
     """Kill a session's leader, all that is in its session, and their descendants: a child may have begun a session of its own."""
+    if not system.has_proc():
+        with contextlib.suppress(OSError):
+            os.killpg(leader, signal.SIGKILL)
+        return
     parents: dict[int, tuple[int, int]] = {}
     for entry in os.listdir("/proc"):
         with contextlib.suppress(OSError, ValueError, IndexError):

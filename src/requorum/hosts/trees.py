@@ -8,7 +8,7 @@ import re
 from pathlib import Path
 
 from requorum.hosts.bounds import within
-from requorum.hosts.files import fsync_dir
+from requorum.hosts.files import fsync_dir, xattr_names
 
 _LABEL = "security.selinux"
 _OCTAL = re.compile(rb"\\([0-7]{3})")
@@ -17,7 +17,7 @@ _OCTAL = re.compile(rb"\\([0-7]{3})")
 def own_tree_like(path: Path, like: Path) -> None:
     """Give a new folder and all in it the owner of another, and its SELinux label where it has one; modes stay."""
     info = like.stat()
-    label = os.getxattr(like, _LABEL) if _LABEL in os.listxattr(like) else b""
+    label = os.getxattr(like, _LABEL) if _LABEL in xattr_names(like.resolve()) else b""
     for entry in [path, *path.rglob("*")]:
         if label and not entry.is_symlink():
             with contextlib.suppress(OSError):  # a policy may forbid it: then the folder's own label stays
@@ -41,10 +41,10 @@ def sync_tree(path: Path) -> None:
 
 
 def mounts() -> list[Path]:
-    """Every mount point of this host."""
+    """Return every mount point of this host; none on macOS, where no member is changed. Raises OSError."""
     try:
         lines = Path("/proc/self/mounts").read_bytes().splitlines()
-    except OSError:
+    except FileNotFoundError:
         return []
     return [Path(os.fsdecode(_OCTAL.sub(_byte, line.split()[1]))) for line in lines]
 
@@ -53,7 +53,7 @@ def wanted_mounts() -> list[str]:
     """Every mount point that /etc/fstab has mounted at boot."""
     try:
         return mount_points(Path("/etc/fstab").read_text(errors="surrogateescape"))
-    except OSError:
+    except FileNotFoundError:
         return []
 
 

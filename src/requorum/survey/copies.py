@@ -2,6 +2,8 @@
 
 A copy is a file without a name, in a directory of mode 0700. The kernel frees it when this process ends, even by SIGKILL. The
 readers need paths, so the directory mirrors the host's paths with links into ``/proc``. Nothing that is copied is executed.
+
+macOS has no such links. There a copy has a name, and outlives a SIGKILL until the run is resumed or rolled back.
 """
 
 import contextlib
@@ -18,7 +20,7 @@ from pathlib import Path
 from typing import IO, Any, ParamSpec, TypeVar
 
 from requorum.errors import RequorumError
-from requorum.hosts import bounds, files, programs, wire
+from requorum.hosts import bounds, files, programs, system, wire
 from requorum.hosts.connection import Connection, Connections
 from requorum.hosts.transfer import BLOCK, Tell
 
@@ -117,7 +119,7 @@ class Mirror:
     @contextlib.contextmanager
     def unnamed_file(self) -> Iterator[tuple[IO[bytes], str]]:
         """Yield an empty file that is as private as a copy, and a path that opens it."""
-        with tempfile.TemporaryFile(dir=self._root) as file:
+        with _private_file(self._root) as file:
             yield file, _path_of(file)
 
     def _list(self, directory: str) -> dict[str, _Stamp]:
@@ -147,7 +149,7 @@ class Mirror:
                     hint=ROOM_HINT,
                 )
             with contextlib.ExitStack() as on_error:
-                file = on_error.enter_context(tempfile.TemporaryFile(dir=self._root))
+                file = on_error.enter_context(_private_file(self._root))
                 self._download(path, stamp.size, file)
                 os.utime(file.fileno(), (stamp.modified, stamp.modified))
                 link.symlink_to(_path_of(file))
@@ -231,9 +233,16 @@ class Mirrored(Connections):
         return self._connections.names()
 
 
+def _private_file(directory: Path) -> IO[bytes]:
+    """Create a file of mode 0600 that is removed when it is closed."""
+    if system.has_proc():
+        return tempfile.TemporaryFile(dir=directory)
+    return tempfile.NamedTemporaryFile(dir=directory)
+
+
 def _path_of(file: IO[bytes]) -> str:
     """Return a path that also opens the file in a fork, which closes the descriptors that it inherits."""
-    return f"/proc/{os.readlink('/proc/self')}/fd/{file.fileno()}"
+    return f"/proc/{os.readlink('/proc/self')}/fd/{file.fileno()}" if system.has_proc() else file.name
 
 
 def _mapped(value: Any, change: Callable[[str], str]) -> Any:

@@ -10,7 +10,6 @@ said of a damaged db never depends on who read it.
 
 import contextlib
 import hashlib
-import os
 from dataclasses import dataclass
 from typing import Callable, Dict, Optional, Sequence, Set, Tuple
 
@@ -20,7 +19,7 @@ from requorum.etcdfiles.bolt.bbolt import BadPage, Bolt, Bucket
 from requorum.etcdfiles.bolt.leaves import Leaves
 from requorum.etcdfiles.bolt.tree import Subtree, Tree
 from requorum.etcdfiles.checksum import crc32c, crc32c_joined
-from requorum.etcdfiles.faults import Damage, Unreadable
+from requorum.etcdfiles.faults import Damage, Unreadable, advise
 from requorum.etcdfiles.messages import KeyValue
 from requorum.etcdfiles.mvcc import dbfile
 from requorum.etcdfiles.mvcc.records import KeysWanted, Records, States
@@ -130,7 +129,7 @@ class Walk:
             tree.note(0, "meta page", fault)
         if meta.size > bolt.file_size:
             tree.note(meta.hwm, "truncated", f"{bolt.file_size} of {meta.size} bytes are there")
-        os.posix_fadvise(bolt.fd, 0, 0, os.POSIX_FADV_WILLNEED)
+        advise(bolt.fd, "WILLNEED")
         self.records.compact = dbfile.read_facts(bolt.path).compact_revision
         for leaves in tree.leaves(bolt.root_bucket()):
             for position, (name, start, end) in enumerate(leaves.items):

@@ -12,14 +12,13 @@ record: where its head is lost, a client's bytes in it can run to the end, and l
 entries that it found behind damage, so that other logs are believed first.
 """
 
-import os
 from array import array
 from bisect import bisect_left
 from typing import Dict, List, Optional, Tuple
 
 from requorum.etcdfiles import protowire
 from requorum.etcdfiles.checksum import crc32c, crc32c_joined
-from requorum.etcdfiles.faults import BadBlocks, read_past
+from requorum.etcdfiles.faults import BadBlocks, next_data, read_past
 from requorum.etcdfiles.protowire import WireError
 
 METADATA, ENTRY, STATE, CRC, SNAPSHOT = 1, 2, 3, 4, 5
@@ -129,10 +128,10 @@ class Chains:
         """Note everything that is framed as etcd frames a record: its length field says what the record itself says."""
         base = (begin + 7) // 8 * 8
         while base < self.size and len(self.offsets) < most:
-            try:
-                base = max(base, os.lseek(self.fd, base, os.SEEK_DATA) // 8 * 8)
-            except OSError:
+            data = next_data(self.fd, base)
+            if data is None:
                 return
+            base = data // 8 * 8
             chunk = read_past(self.fd, min(_CHUNK + _HEAD, self.size - base), base, self.bad)
             if not chunk:
                 return
