@@ -20,6 +20,7 @@ MODULES = (
     "check",
     "cleanup",
     "cleanup_remains",
+    "cron",
     "evidence",
     "fence",
     "harden",
@@ -45,6 +46,7 @@ MODULES = (
     "survey",
     "together",
     "undo",
+    "ups",
 )
 
 
