@@ -4,7 +4,7 @@ from dataclasses import replace
 
 import pytest
 
-from requorum.proof import advice, check
+from requorum.proof import advice, check, renewal
 from requorum.survey.evidence import Certificate, OffHost
 from requorum.verdict import clocks
 from requorum.verdict.decide import decide
@@ -54,7 +54,7 @@ def test_a_wrong_clock_is_no_reason_to_renew_certificates(ahead):
 
 def test_a_certificate_that_has_expired_by_every_clock_is_renewed():
     found = findings(with_clocks(0, YEARS, 0, expires=NOW - DAY))
-    assert [one.text.endswith(check.RENEW) for one in found if one.code == "certificate-expired"] == [True] * 3
+    assert [renewal.ETCD in one.text for one in found if one.code == "certificate-expired"] == [True] * 3
 
 
 @pytest.mark.parametrize(
@@ -97,3 +97,30 @@ def test_a_member_that_never_started_is_replaced_if_it_has_a_host(third, command
     survey = cluster(serving(1, listed), serving(2, listed), *third)
     (finding,) = [finding for finding in findings(survey) if finding.code == "member-unstarted"]
     assert finding.text.endswith(f": {command}")
+
+
+@pytest.mark.parametrize(
+    ("name", "advice"),
+    [
+        ("apiserver-kubelet-client.crt", renewal.KUBEADM),
+        ("admin.conf", renewal.KUBEADM),
+        ("ca.crt", renewal.AUTHORITY),
+        ("front-proxy-ca.crt", renewal.AUTHORITY),
+        ("kubelet-client-current.pem", renewal.KUBELET),
+        ("kubelet.conf", renewal.EMBEDDED),
+        ("webhook.crt", renewal.OTHER),
+    ],
+)
+def test_kubeadm_is_advised_only_for_what_it_renews(name, advice):
+    assert renewal.for_kubernetes(f"/etc/kubernetes/{name}") == advice
+
+
+def test_the_ca_of_etcd_gets_its_own_advice():
+    seen = with_clocks(0, 0, 0, expires=NOW + DAY)
+    first, *rest = seen.members
+    leaf = first.certificates[0]
+    first = replace(first, certificates=(leaf, replace(leaf, path="/etc/ssl/etcd/ssl/ca.pem")))
+    found = findings(replace(seen, members=(first, *rest)))
+    texts = [finding.text for finding in found if finding.code == "certificate-expiring"]
+    assert renewal.ETCD in texts[0]
+    assert renewal.AUTHORITY in texts[1]

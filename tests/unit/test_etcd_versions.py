@@ -4,7 +4,7 @@ from dataclasses import replace
 
 import pytest
 
-from requorum.etcd.versions import FAULTS, can_bump, known_faults, mended_in
+from requorum.etcd.versions import FAULTS, can_bump, known_faults, lesser_faults, mended_in, serious_faults
 from requorum.proof import check
 from requorum.verdict.decide import decide
 
@@ -14,25 +14,25 @@ from .evidence import alive, sound, survey
 @pytest.mark.parametrize(
     ("version", "bad", "newer"),
     [
-        ("3.5.1", ("etcd#13766", "etcd#14370", "etcd#14730", "etcd#17780"), "3.5.23"),
-        ("3.5.5", ("etcd#14730", "users and roles", "etcd#17780"), "3.5.23"),
+        ("3.5.1", ("etcd#13766", "etcd#14370", "etcd#14730", "etcd#17780", "etcd#19563"), "3.5.35"),
+        ("3.5.5", ("etcd#14730", "users and roles", "etcd#17780", "etcd#18799", "etcd#19563"), "3.5.35"),
         ("3.4.19", ("etcd#14370", "etcd#17780"), "3.4.38"),
         ("3.4.21", ("users and roles", "etcd#17780"), "3.4.38"),
-        ("3.6.4", ("a snapshot arrives",), "3.6.5"),
+        ("3.6.4", ("a snapshot arrives",), "3.6.15"),
     ],
 )
 def test_known_faults(version: str, bad: tuple[str, ...], newer: str) -> None:
     """Each by what is wrong with it, and where to go."""
-    told = known_faults(version)
+    told = serious_faults(version)
     assert all(any(what in sentence for sentence in told) for what in bad)
     assert len(told) == len(bad) + ("a snapshot arrives" not in bad)  # that one goes far up in every line
     assert mended_in(version) == newer
-    assert known_faults(newer) == ()
+    assert serious_faults(newer) == ()
 
 
 def test_versions_without_a_known_fault() -> None:
     """The newest ones, and what is no version."""
-    assert known_faults("3.5.30") == known_faults("3.6.16") == known_faults("3.7.3") == known_faults("?") == ()
+    assert serious_faults("3.5.30") == serious_faults("3.6.16") == known_faults("3.7.3") == known_faults("?") == ()
     assert mended_in("3.7.3") == ""
     assert all(first[:2] == last[:2] and first <= last for fault in FAULTS for first, last in fault.versions)
 
@@ -49,4 +49,27 @@ def test_a_check_tells_of_each_version_once() -> None:
     seen = replace(survey(replace(sound(1), live=replace(alive(1), version="3.5.1")), other), etcd_version="3.5.1")
     told = [one for one in check.judge(seen, decide(seen), None, "").findings if one.code == "known-etcd-bugs"]
     assert [finding.subject for finding in told] == ["cluster", "m2"]
-    assert "3.5.23" in told[1].text
+    assert "3.5.35" in told[1].text
+
+
+@pytest.mark.parametrize(
+    ("number", "affected", "fixed"),
+    [
+        ("18799", "3.5.16", "3.5.17"),
+        ("20797", "3.5.23", "3.5.24"),
+        ("22472", "3.5.34", "3.5.35"),
+        ("22472", "3.6.14", "3.6.15"),
+        ("22472", "3.7.1", "3.7.2"),
+        ("21432", "3.6.18", "3.7.0"),
+    ],
+)
+def test_the_release_that_fixes_a_fault(number, affected, fixed):
+    assert [number in "".join(known_faults(version)) for version in (affected, fixed)] == [True, False]
+
+
+def test_lesser_faults_are_notes_that_name_a_real_release():
+    assert [*lesser_faults("3.4.45").values()] == ["3.5.35", "3.7.0"]
+    assert mended_in("3.4.45") == mended_in("3.5.35") == ""
+    seen = replace(survey(sound(1)), etcd_version="3.6.5")
+    findings = check.judge(seen, decide(seen), None, "").findings
+    assert [finding.level for finding in findings if finding.code == "lesser-etcd-bug"] == ["info"] * 2

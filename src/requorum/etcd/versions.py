@@ -1,7 +1,8 @@
 """etcd's versions in one table: what each can do, and which are known to damage data.
 
 Sources: etcd#13766 with its post-mortem #13967, #14370, #14730, #17780, and etcd's announcements of the versions in which a
-fault was mended (kubernetes/kubernetes#114064 quotes the one of November 2022).
+fault was mended (kubernetes/kubernetes#114064 quotes the one of November 2022). The ranges of #18799, #19563, #21432 and #22472
+come from etcd's changelogs and the sources of the releases on either side of each fix.
 """
 
 from __future__ import annotations
@@ -21,13 +22,19 @@ _BUMP_SINCE: dict[Version, Version] = {(3, 4): (3, 4, 27), (3, 5): (3, 5, 10), (
 
 @dataclass(frozen=True)
 class Fault:
-    """What may happen, and the first and the last version of each minor line in which it does."""
+    """What may happen, and the first and the last version of each minor line in which it does.
+
+    A fault is not ``serious`` if it costs one member at most, or needs a request that Kubernetes does not send.
+    """
 
     what: str
     versions: tuple[tuple[Version, Version], ...]
     of_defragmentation: bool = False
+    serious: bool = True
 
 
+_UNFIXED = 9999
+"""The last affected patch number of a minor line that has no fix."""
 _EARLY_INDEX = ((3, 5, 0), (3, 5, 2))
 FAULTS: tuple[Fault, ...] = (
     Fault(
@@ -55,6 +62,24 @@ FAULTS: tuple[Fault, ...] = (
         "a defragmentation while a snapshot arrives may corrupt the db",
         (((3, 4, 0), (3, 4, 37)), ((3, 5, 0), (3, 5, 22)), ((3, 6, 0), (3, 6, 4))),
         of_defragmentation=True,
+    ),
+    Fault(
+        "a write transaction that fails may be applied in part (etcd#18799)",
+        (((3, 5, 5), (3, 5, 16)),),
+    ),
+    Fault(
+        "a promoted learner may remain a learner in the db, which can break an upgrade to 3.6 (etcd#19563, etcd#20797)",
+        (((3, 5, 1), (3, 5, 23)),),
+    ),
+    Fault(
+        "a power cut may lose a snapshot that a member has just received, and keep it from starting (etcd#22472)",
+        (((3, 4, 0), (3, 4, _UNFIXED)), ((3, 5, 0), (3, 5, 34)), ((3, 6, 0), (3, 6, 14)), ((3, 7, 0), (3, 7, 1))),
+        serious=False,
+    ),
+    Fault(
+        "members may diverge after a write transaction that also reads at a compacted revision (etcd#21432)",
+        (((3, 4, 0), (3, 4, _UNFIXED)), ((3, 5, 0), (3, 5, _UNFIXED)), ((3, 6, 0), (3, 6, _UNFIXED))),
+        serious=False,
     ),
 )
 """The worst first."""
@@ -95,11 +120,31 @@ def defragmentation_faults(version: str) -> tuple[str, ...]:
     return tuple(fault.what for fault in FAULTS if fault.of_defragmentation and fault.what in known_faults(version))
 
 
+def serious_faults(version: str) -> tuple[str, ...]:
+    """Return those of :func:`known_faults` that call for an upgrade."""
+    return tuple(fault.what for fault in FAULTS if fault.serious and fault.what in known_faults(version))
+
+
+def lesser_faults(version: str) -> dict[str, str]:
+    """Return the rest of :func:`known_faults`, each with the next version that fixes it."""
+    faults = [fault for fault in FAULTS if not fault.serious and fault.what in known_faults(version)]
+    return {fault.what: ".".join(map(str, _next_without(fault, numbers(version)))) for fault in faults}
+
+
+def _next_without(fault: Fault, version: Version) -> Version:
+    for first, last in fault.versions:
+        if first <= version <= last:
+            major, minor, patch = last
+            version = (major, minor + 1, 0) if patch == _UNFIXED else (major, minor, patch + 1)
+    return version
+
+
 def mended_in(version: str) -> str:
-    """The first version of its minor line that has none of the faults of :data:`FAULTS`; empty where it has none itself."""
+    """Return the first version of the same minor line with every fix that the line got; empty if ``version`` has them all."""
     known = numbers(version)
     lasts = [last for fault in FAULTS for first, last in fault.versions if first[:2] == known[:2] and known <= last]
-    return ".".join(str(part) for part in (*known[:2], max(last[2] for last in lasts) + 1)) if lasts else ""
+    patches = [last[2] + 1 for last in lasts if last[2] != _UNFIXED]
+    return f"{minor_of(version)}.{max(patches)}" if patches else ""
 
 
 def of_image(name: str) -> str:

@@ -7,11 +7,12 @@ from typing import Literal
 from requorum.etcd import versions
 from requorum.inventory.inventory import Accepted
 from requorum.procedures import shutdown
-from requorum.proof import advice, standing
+from requorum.proof import advice, renewal, standing
 from requorum.proof.prove import Proof, Row
 from requorum.reasons import reasons_of
 from requorum.survey.evidence import Binaries, LiveEvidence, MemberConfig, MemberEvidence, Place, Survey, Unknown
 from requorum.verdict.codes import FindingCode
+from requorum.verdict.findings import certificate_findings
 from requorum.verdict.values import Finding, Level, Verdict
 from requorum.warning_codes import WarningCode
 
@@ -19,7 +20,6 @@ State = Literal["ok", "warning", "critical"]
 QUOTA_WARNING = 0.8
 COPIES = 3
 """A recovery needs room for so many copies of the db: the bench's, the snapshot, the restored one."""
-RENEW = " (kubeadm certs renew all; Kubespray: cluster.yml -e force_etcd_cert_refresh=true)"
 SET_CLOCK = " (chronyc tracking tells why, chronyc makestep sets it)"
 _OF_PROOF: dict[WarningCode, FindingCode] = {
     "member-behind": "member-behind",
@@ -63,7 +63,7 @@ def judge(
     """``proof`` is the comparison of the members that serve, ``fault`` why there is none, and ``level`` how bad that is. ``more``
     is what no survey tells. ``differ``: the fault is that the members hold different data."""
     findings = [
-        replace(finding, text=finding.text + _remedy(finding))
+        replace(finding, text=finding.text + _remedy(finding, survey))
         for finding in verdict.findings
         if finding.code != "process-holds-files"
     ]
@@ -89,6 +89,7 @@ def judge(
         )
     for member in survey.members:
         findings += _member(member, survey)
+    findings += _lesser_faults(survey)
     if new := founding(survey):
         findings.append(
             Finding(
@@ -117,10 +118,26 @@ def judge(
     )
 
 
-def _remedy(finding: Finding) -> str:
+def _remedy(finding: Finding, survey: Survey) -> str:
     if finding.name == "clocks" or finding.code == "certificate-not-yet-valid":
         return SET_CLOCK
-    return RENEW if finding.name == "certificates" else ""
+    for member in survey.members if finding.name == "certificates" else ():
+        for certificate in member.certificates:
+            if finding in certificate_findings(replace(member, certificates=(certificate,))):
+                return f" ({renewal.for_etcd(certificate.path, member)})"
+    return ""
+
+
+def _lesser_faults(survey: Survey) -> list[Finding]:
+    """Mention the etcd bugs that do not justify a warning, once for each version in use."""
+    running = {member.live.version for member in survey.members if isinstance(member.live, LiveEvidence)}
+    return [
+        Finding(
+            code="lesser-etcd-bug", level="info", subject="cluster", text=f"etcd {version}: {fault}; fixed in {fixed}"
+        )
+        for version in sorted({survey.etcd_version, *running})
+        for fault, fixed in versions.lesser_faults(version).items()
+    ]
 
 
 def founding(survey: Survey) -> list[MemberEvidence]:
@@ -181,7 +198,7 @@ def _member(member: MemberEvidence, survey: Survey) -> list[Finding]:
         say("binaries-missing", "programs", f"etcd's programs would have to be brought along: {member.tools.unknown}")
     if isinstance(member.live, LiveEvidence):
         version = member.live.version
-        if version != survey.etcd_version and (faults := versions.known_faults(version)):  # that one is told of all
+        if version != survey.etcd_version and (faults := versions.serious_faults(version)):  # that one is told of all
             say(
                 "known-etcd-bugs",
                 "known-faults",

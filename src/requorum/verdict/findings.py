@@ -2,7 +2,7 @@
 
 from dataclasses import replace
 
-from requorum.etcd.versions import known_faults, mended_in
+from requorum.etcd.versions import mended_in, serious_faults
 from requorum.survey.bumps import may_include_bump
 from requorum.survey.compared import not_compared, not_found_again
 from requorum.survey.evidence import (
@@ -135,7 +135,7 @@ def _host_findings(survey: Survey) -> list[Finding]:
 def member_findings(survey: Survey, cluster: Electorate) -> list[Finding]:
     out = [*_host_findings(survey), *around.findings(survey), *poweroff.findings(survey)]
     out += [*hazards.findings(survey), *versions.upgrades(survey, cluster.counted)]
-    if faults := known_faults(survey.etcd_version):
+    if faults := serious_faults(survey.etcd_version):
         version = survey.etcd_version
         text = (
             f"etcd {version} has known faults: {'; '.join(faults)}. Upgrade to {mended_in(version)} or newer once the "
