@@ -12,6 +12,8 @@ from lab.lab import ROOT, Lab
 from lab.programs import LabError
 
 HOOK = "/usr/share/requorum/ups/requorum-ups"
+PROGRAM = "/home/admin/.local/bin/requorum"
+"""Where pipx puts it: in no daemon's PATH."""
 NUT = {
     "nut.conf": "MODE=standalone\n",
     "ups.conf": "pollinterval = 1\n[ups]\ndriver = dummy-ups\nport = status.dev\nmode = dummy-loop\n",
@@ -29,7 +31,8 @@ def install(lab: Lab, name: str, cluster: str) -> None:
     shutil.copytree(ROOT / "src", root / "opt/requorum")
     for needed in tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["dependencies"]:
         _copy(Requirement(needed), root / "opt/requorum")
-    program = root / "usr/local/bin/requorum"
+    program = root / PROGRAM.lstrip("/")
+    program.parent.mkdir(parents=True)
     program.write_text('#!/bin/sh\nPYTHONPATH=/opt/requorum exec python3 -m requorum "$@"\n')
     program.chmod(0o755)
     inside = root / lab.folder.relative_to("/")
@@ -38,9 +41,16 @@ def install(lab: Lab, name: str, cluster: str) -> None:
     for path in filter(Path.is_file, lab.folder.iterdir()):
         shutil.copy(path, inside)
     shutil.copytree(ROOT / "contrib", root / "usr/share/requorum")
-    (root / "etc/default/requorum").write_text(f"INVENTORY={lab.inventory}/hosts.yaml\nCLUSTER={cluster}\nWITHIN=180\n")
+    (root / "etc/default/requorum").write_text(
+        f"REQUORUM={PROGRAM}\nINVENTORY={lab.inventory}/hosts.yaml\nCLUSTER={cluster}\nWITHIN=180\n"
+    )
     lab.ssh(name, "systemctl enable /usr/share/requorum/ups/requorum-startup.service")
     lab.ssh(name, "mkdir -p /var/log/journal; journalctl --flush")
+
+
+def enable_handover(lab: Lab, name: str) -> None:
+    """Enable the units that run the shutdown outside the UPS daemon."""
+    lab.ssh(name, f"systemctl link {HOOK}.service && systemctl enable --now {HOOK}.path")
 
 
 def _copy(needed: Requirement, folder: Path) -> None:

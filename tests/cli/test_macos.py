@@ -48,9 +48,9 @@ except programs.TimedOut:
 def test_data_dirs_are_rebuilt_unless_etcd_runs_on_them(mac, requorum, three, etcd_dir, tmp_path):
     dirs = [member.data_dir for member in three.members]
     assert mac.json("survey", *dirs, "--verify")["verdict"] == requorum.json("survey", *dirs, "--verify")["verdict"]
-    mac("rebuild", *dirs, "--etcd-dir", etcd_dir, "--to", tmp_path / "first.db", code=(0, 3))
+    mac("rebuild", *dirs, "--etcd-dir", etcd_dir, "-o", tmp_path / "first.db", code=(0, 3))
     three.start()
-    refused = mac("rebuild", *dirs, "--etcd-dir", etcd_dir, "--to", tmp_path / "second.db", code=4)
+    refused = mac("rebuild", *dirs, "--etcd-dir", etcd_dir, "-o", tmp_path / "second.db", code=4)
     assert str(three.running[0].pid) in refused.err
 
 

@@ -436,6 +436,7 @@ class TestWhatGoesWrong:
 
         with world.writing(50, count=2, patience=1):
             if daemon == "nut":
+                ups.enable_handover(world.lab, "node1")
                 ups.start_nut(world.lab, "node1")
                 for status, said in (("OB", "on battery"), ("OL", "on line power")):
                     ups.report(world.lab, "node1", status)
@@ -453,4 +454,6 @@ class TestWhatGoesWrong:
         world.wait(lambda: not marker.exists(), "the startup has run", seconds=120)
         for said in ("node1, this machine", "every db is sound", "the same hash as at the shutdown"):
             assert logged(said), said
+        in_service = world.lab.ssh("node1", "journalctl -q -t requorum _SYSTEMD_UNIT=requorum-ups.service")
+        assert bool(in_service) == (daemon == "nut")
         whole(world)

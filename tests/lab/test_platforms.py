@@ -1,12 +1,13 @@
-"""Other interpreters on the hosts, and another system on the operator's machine."""
+"""Other interpreters and system software on the hosts, and another system on the operator's machine."""
 
 import shutil
 
 import pytest
 
-from lab import python38
+from lab import python38, rootfs, ups
 from tests.cli.test_macos import LIKE_MACOS
 
+from .test_off_switch import reboot
 from .world import fails_to_start
 
 pytestmark = [pytest.mark.etcd, pytest.mark.timeout(1200), pytest.mark.slow]
@@ -45,3 +46,54 @@ def test_an_operator_without_linux(up, monkeypatch, tmp_path, etcd_dir):
         ):
             world.requorum(*words, codes=(0, 3))
     world.whole(report)
+
+
+@pytest.mark.parametrize("no_python", [False, True], ids=["agent", "shell"])
+def test_check_notices_a_hook_that_would_fail(up, no_python):
+    world = up(hosts=1)
+    ups.install(world.lab, "node1", world.yes[-1])
+    if no_python:
+        world.lab.ssh("node1", "rm /usr/bin/python3")
+
+    def faults(script):
+        world.lab.ssh("node1", script)
+        findings = world.requorum("check", "-o", "json", codes=(0, 3)).answer["findings"]
+        return "\n".join(finding["text"] for finding in findings if finding["name"] in ("ups", "probe"))
+
+    enforce = "mount -t tmpfs none /sys/fs && mkdir /sys/fs/selinux && echo 1 >/sys/fs/selinux/enforce"
+    keep_cgroups = f"mkdir /run/cg && mount --rbind /sys/fs/cgroup /run/cg && {enforce} && mkdir /sys/fs/cgroup"
+    assert "SELinux" in faults(f"{keep_cgroups} && mount --rbind /run/cg /sys/fs/cgroup")
+    ups.enable_handover(world.lab, "node1")
+    assert faults("true") == ""
+    found = faults(r"printf 'REQUORUM=\nWITHIN = 2m\nINVENTORY=/none\nCLUSTER=\n' >/etc/default/requorum")
+    assert all(name in found for name in ("REQUORUM", "WITHIN", "INVENTORY", "CLUSTER", "spaces")), found
+    unreadable = "rm /etc/default/requorum; mkdir -p /etc/default/requorum /etc/kubernetes/pki"
+    found = faults(f"{unreadable}; ln -s /proc/self/mem /etc/kubernetes/pki/unreadable.crt")
+    assert "hook could not be checked" in found
+    assert "certificates could not be checked" in found
+
+
+def test_poweroff_with_inhibitors_on_systemd_257(up, monkeypatch):
+    """A block inhibitor is overridden. A delay inhibitor, such as kubelet's, is still waited for."""
+    monkeypatch.setattr(rootfs, "RELEASE", "trixie")
+    world = up()
+    for name, mode in (("node1", "block"), ("node2", "delay")):
+        world.lab.ssh(name, "systemctl unmask systemd-logind && systemctl start systemd-logind")
+        world.lab.ssh(name, "mkdir -p /var/log/journal; journalctl --flush")
+        world.lab.ssh(name, f"systemd-run systemd-inhibit --what=shutdown --mode={mode} sleep 1000")
+        world.lab.ssh(name, "until systemd-inhibit --list | grep -q 1000; do sleep 0.1; done")
+    assert "refused" in world.lab.ssh("node1", "systemctl poweroff || echo refused")
+    world.requorum("shutdown", "--poweroff", *world.yes, codes=(0, 3))
+    world.wait(lambda: not any(host.pid for host in world.hosts), "all are off", seconds=60)
+    reboot(world)
+    assert "Delay lock is active" in world.lab.ssh("node2", "journalctl -u systemd-logind")
+
+
+@pytest.mark.kubeadm
+def test_readiness_of_a_runtime_that_may_wipe_images(up):
+    """containerd answers at CRI-O's socket, where ctr is not tried."""
+    world = up(kubeadm=True, hosts=1)
+    world.lab.ssh("node1", "mkdir /run/crio; ln -s /run/containerd/containerd.sock /run/crio/crio.sock")
+    world.lab.ssh("node1", "cd /var/lib/kubelet; sed -i s,containerd/containerd.sock,crio/crio.sock, *.env *.yaml")
+    ended = world.end(world.start("check", "--ready", "-o", "json"), codes=(1, 3), judged=True)
+    assert {"images-at-risk", "image-missing"} <= {finding["code"] for finding in ended.answer["findings"]}

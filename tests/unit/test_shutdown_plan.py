@@ -146,7 +146,10 @@ def test_unfinished_maintenance_is_reported(third, codes):
 def test_each_host_with_a_certificate_that_expires_soon_is_reported_once():
     tomorrow, next_year = (Certificate(path="/pki/a.crt", not_after=days * 86400) for days in (1, 365))
     found = {"a": [next_year], "b": [next_year, tomorrow, EXPIRED], "c": [replace(EXPIRED, fault="not PEM")]}
-    assert [reason.key for reason in shutdown.expiring(found, shutdown.soon(0))] == [("certificate-expiring", "b")]
+    assert [reason.key for reason in shutdown.expiring(found, shutdown.soon(0))] == [
+        ("certificate-expiring", "b"),
+        ("certificate-expiring", "c"),
+    ]
 
 
 def test_hosts_are_not_powered_off_under_another_cluster():

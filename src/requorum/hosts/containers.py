@@ -40,6 +40,12 @@ def _client(socket: str) -> tuple[str, list[str]]:
     return "ctr" if argv else "", argv
 
 
+@made_of_parts
+def has_client(socket: str) -> bool:
+    """Return whether the host has a program that can query this runtime."""
+    return bool(_client(socket)[0])
+
+
 @part
 def refuses(socket: str) -> bool:
     """Whether nothing listens at a socket: clients take ten seconds or twenty to say so."""
@@ -128,7 +134,7 @@ def has_image(socket: str, image: str) -> bool:
     try:
         programs.run([*argv, "inspecti", image], seconds=SECONDS)
     except programs.ExitedNonZero as err:
-        if "no such image" in err.detail.lower() or "not found" in err.detail.lower():
+        if "no such image" in err.detail.lower() or "code = NotFound" in err.detail:
             return False
         raise RequorumError(f"the container runtime does not answer: {err}") from err
     except programs.ProgramError as err:

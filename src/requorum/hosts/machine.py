@@ -1,46 +1,61 @@
 """A host as a whole: its boot, its clocks, its power, and who is connected to a port. By its own programs: no
 Python is needed."""
 
-import contextlib
 import re
+import shlex
 from dataclasses import dataclass
 from pathlib import Path
 
-from requorum.hosts import files, programs
+from requorum.errors import RequorumError
+from requorum.hosts import files, programs, system
 from requorum.hosts.connection import Connection, Here
 
 SECONDS = 10.0
 LATER_SECONDS = 5
 """The machine that requorum runs on goes off so much later: the report is written by then."""
+POWER_OFF = (
+    "systemctl poweroff --ignore-inhibitors",
+    (
+        "busctl get-property org.freedesktop.login1 /org/freedesktop/login1 org.freedesktop.login1.Manager"
+        " PreparingForShutdown | grep -q true"
+    ),
+    "systemctl start --no-block --job-mode=replace-irreversibly poweroff.target",
+)
+"""Shell commands to try until one succeeds. From systemd 257 on a block inhibitor stops root too, and logind may ask polkit
+before it ignores one. The last command bypasses logind, so it must not run while logind is waiting for kubelet."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class TimeService:
-    """What chrony, or else systemd, ``says`` of the clock; empty where neither answers."""
+    """What chrony, or else systemd, ``says`` of the clock; empty if neither answers, and ``fault`` is why."""
 
     synchronised: bool = False
     says: str = ""
+    fault: str = ""
+
+
+def probe(host: Connection, *argv: str) -> programs.Completed:
+    """Run a program in the C locale, and return its output. Raises ProgramError."""
+    plainly = ("sh", "-c", '"$@" || exit 1', "sh", *argv)  # ip fails with 255, as ssh does when it loses a host
+    return host.call(programs.run, plainly, seconds=SECONDS, env={"LC_ALL": "C"})
 
 
 def output(host: Connection, *argv: str) -> str:
-    """What a program prints; empty where it is not there, or fails."""
-    plainly = ("sh", "-c", '"$@" || exit 1', "sh", *argv)  # ip fails with 255, as ssh does when it loses a host
+    """Run a program whose failure does not matter; the output is then empty. Use :func:`probe` to ask a question."""
     try:
-        return host.call(programs.run, plainly, seconds=SECONDS, env={"LC_ALL": "C"}).out
+        return probe(host, *argv).out
     except programs.ProgramError:
         return ""
 
 
 def boot_id(host: Connection) -> str:
-    """What the kernel draws at each boot; empty where it cannot be read."""
-    with contextlib.suppress(OSError):
-        return host.call(files.read_file, Path("/proc/sys/kernel/random/boot_id")).decode(errors="replace").strip()
-    return ""
+    """Return the id that the kernel draws at each boot. Raises OSError."""
+    return host.call(files.read_file, Path("/proc/sys/kernel/random/boot_id")).decode(errors="replace").strip()
 
 
 def is_this_one(host: Connection) -> bool:
-    """Whether requorum itself runs there, also where it goes there by ssh."""
-    return host.local or boot_id(host) == (boot_id(Here()) or None)
+    """Return whether requorum itself runs on a host, even if it reaches that host by ssh. Raises OSError."""
+    return host.local or (system.has_proc() and boot_id(host) == boot_id(Here()))
 
 
 def time_service(host: Connection) -> TimeService:
@@ -48,16 +63,20 @@ def time_service(host: Connection) -> TimeService:
     if leap := output(host, "chronyc", "-c", "tracking").strip().rpartition(",")[2]:
         good = leap != "Not synchronised"
         return TimeService(synchronised=good, says=f"chrony is {'' if good else 'not '}synchronised")
-    if said := output(host, "timedatectl", "show", "--value", "--property=NTPSynchronized").strip():
-        good = said == "yes"
-        return TimeService(synchronised=good, says=f"its clock is {'' if good else 'not '}synchronised")
-    return TimeService()
+    try:
+        answer = probe(host, "timedatectl", "show", "--value", "--property=NTPSynchronized").out.strip()
+    except programs.ProgramError as err:
+        answer = programs.last_line(err.detail) or err.what
+    if answer not in ("yes", "no"):
+        return TimeService(fault=f"no time service answers; timedatectl: {answer or 'no output'}")
+    good = answer == "yes"
+    return TimeService(synchronised=good, says=f"its clock is {'' if good else 'not '}synchronised")
 
 
 def power_off(host: Connection, *, later: bool = False) -> None:
-    """Have systemd switch it off, which honours kubelet's inhibitor; raises ProgramError, and Lost where it goes at once."""
+    """Power a host off, even against a block inhibitor. Raises ProgramError, or Lost if the host goes down at once."""
     timer = ["systemd-run", f"--on-active={LATER_SECONDS}", "--timer-property=AccuracySec=1s"] if later else []
-    host.call(programs.run, [*timer, "systemctl", "poweroff"], seconds=SECONDS)
+    host.call(programs.run, [*timer, "sh", "-c", " || ".join(POWER_OFF)], seconds=SECONDS)
 
 
 def clients(host: Connection, port: int) -> tuple[str, ...]:
@@ -90,6 +109,14 @@ def shut_out(host: Connection, port: int) -> tuple[str, ...]:
 
 
 def let_in(host: Connection, port: int) -> None:
-    """Undo :func:`shut_out`, if it was done."""
+    """Undo :func:`shut_out`, if it was done. Raises RequorumError if the rule is seen to remain."""
     for family in ("-4", "-6"):
-        output(host, "ip", family, "rule", "del", *rule(port))
+        argv = ["ip", family, "rule", "del", *rule(port)]
+        try:
+            probe(host, *argv)
+        except programs.ProgramError as err:  # usually because there is no such rule
+            if re.search(rf"(?m)^7:.* sport {port} prohibit", output(host, "ip", family, "rule")):
+                raise RequorumError(
+                    f"{host.name}: port {port} is still closed to clients: {programs.last_line(err.detail) or err.what}",
+                    hint=f"on {host.name}, run: {shlex.join(argv)}",
+                ) from err

@@ -1,26 +1,19 @@
 """Is this cluster well, and could it be recovered right now? Changes nothing."""
 
-import contextlib
-import itertools
-import re
 import time
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, replace
-from pathlib import Path
 
 from requorum.errors import RequorumError
-from requorum.hosts import files
-from requorum.hosts.connection import Connection, Here
 from requorum.hosts.everywhere import at_once
-from requorum.inventory.inventory import neighbours
-from requorum.operations import ready
+from requorum.operations import cron, ready, ups
 from requorum.operations import survey as surveys
 from requorum.operations.blockers import Blockers
 from requorum.operations.hosts import World
 from requorum.procedures import shutdown
 from requorum.procedures.replace import serves
 from requorum.proof import check as checks
-from requorum.proof import trends
+from requorum.proof import renewal, trends
 from requorum.proof.check import Check
 from requorum.proof.prove import Asked, Different, Proof, WantsUser, compare
 from requorum.reports.survey import SurveyAndVerdict
@@ -34,8 +27,6 @@ from requorum.survey.evidence import (
     is_power_run,
 )
 from requorum.verdict.values import Finding, Level
-
-UPS_SETTINGS = Path("/etc/default/requorum")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -60,8 +51,10 @@ def check(world: World, *, powered_off: Sequence[str] = (), seen_revision: int =
         world.inventory.accepted,
         [
             *_blocked(world, judged),
-            *_ups(world, judged),
+            *ups.findings(world, judged),
+            *cron.findings(),
             *_over_time(world, judged.survey, proof),
+            *_kubernetes_certificates(world, judged.survey),
         ],
         differ,
     )
@@ -134,47 +127,40 @@ def _blocked(world: World, judged: SurveyAndVerdict) -> Iterator[Finding]:
             yield Finding(code="lock-left", level="warning", subject=item.host, text=text)
 
 
-def _ups(world: World, judged: SurveyAndVerdict) -> Iterator[Finding]:
-    """A rebuild changes the name with which the hook of a UPS confirms its shutdown; and it needs one for each cluster."""
-    if not judged.verdict.cluster_id:
-        return
-    cluster, others = judged.verdict.cluster, [one.cluster for one in neighbours(world.inventory).values()]
-    wanted = {cluster.rpartition("-")[0], *others}
-    ways = [world.connections[host.name] for host in judged.survey.hosts if not host.unreachable]
-    ways = [Here("this machine"), *(way for way in ways if not way.local)]
-
-    def stale(host: Connection) -> bool:
-        with contextlib.suppress(RequorumError, OSError):
-            text = host.call(files.read_file, UPS_SETTINGS).decode(errors="replace")
-            names = ["", *re.findall(r"(?m)^CLUSTER=[\"']?([^\s\"']*)", text)][-1].split(",")
-            named = wanted & {name.rpartition("-")[0] for name in names}
-            return bool(named) and (cluster not in names or named != wanted)
-        return False
-
-    for host in itertools.compress(ways, at_once(stale, ways)):
-        text = f"its UPS would not shut the cluster down: set CLUSTER={cluster} in {UPS_SETTINGS}"
-        if others:
-            text = (
-                f"its UPS would not shut every cluster down: CLUSTER in {UPS_SETTINGS} must be what requorum shutdown "
-                f"--cluster all --dry-run -o name prints, joined by commas"
-            )
-        yield Finding(code="ups-misconfigured", level="warning", subject=host.name, text=text, name="ups")
-
-
 def _over_time(world: World, survey: Survey, proof: Proof | None) -> Iterator[Finding]:
     """What has happened since earlier checks, and what is coming."""
     used = {row.member: row.db_in_use for row in proof.rows} if proof else {}
     histories = at_once(lambda one: history.of(world.connections[one.host], one, used.get(one.name, 0)), survey.members)
     for member, past in zip(survey.members, histories, strict=True):
+        if past.fault:
+            yield _not_checked(member.name, "suspensions and db growth", past.fault)
         yield from trends.sleep(member.name, past)
         if isinstance(member.config, MemberConfig):
             yield from trends.growth(member.name, past.samples, member.config.quota)
-    with contextlib.suppress(RequorumError, OSError):
-        for reason in shutdown.expiring(certificates_of(world, survey, etcd=False), shutdown.soon(time.time())):
+
+
+def _kubernetes_certificates(world: World, survey: Survey) -> Iterator[Finding]:
+    """Report the certificates that expire soon, grouped by host and by the way they are renewed."""
+    try:
+        by_host = certificates_of(world, survey, etcd=False)
+    except (RequorumError, OSError) as err:
+        yield _not_checked("cluster", "Kubernetes' certificates", str(err))
+        return
+    groups: dict[tuple[str, str], list[Certificate]] = {}
+    for host, certificates in by_host.items():
+        for certificate in certificates:
+            if certificate.fault:
+                yield _not_checked(host, "Kubernetes' certificates", certificate.fault)
+            else:
+                groups.setdefault((host, renewal.for_kubernetes(certificate.path)), []).append(certificate)
+    for (host, advice), group in groups.items():
+        for reason in shutdown.expiring({host: group}, shutdown.soon(time.time())):
+            text = f"{reason.text} ({advice})"
             yield Finding(
-                code="certificate-expiring",
-                level="warning",
-                subject="cluster",
-                text=f"{reason.text} (kubeadm certs renew all)",
-                name="certificates",
+                code="certificate-expiring", level="warning", subject="cluster", text=text, name="certificates"
             )
+
+
+def _not_checked(subject: str, what: str, why: str) -> Finding:
+    text = f"{what} could not be checked: {why}"
+    return Finding(code="probe-failed", level="warning", subject=subject, text=text, name="probe")

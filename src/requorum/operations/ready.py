@@ -15,7 +15,7 @@ import msgspec
 from requorum import decoding
 from requorum.deployments import kubelet, reach
 from requorum.errors import RequorumError
-from requorum.hosts import files, memberfiles, openssh
+from requorum.hosts import containers, files, memberfiles, openssh
 from requorum.hosts.connection import SUDO_UNRESOLVED, Connection
 from requorum.hosts.everywhere import at_once
 from requorum.inventory.inventory import Inventory
@@ -35,6 +35,11 @@ from requorum.survey.copies import ROOM_HINT
 from requorum.survey.evidence import DbEvidence, HostEvidence, MemberEvidence, Survey, Unknown
 from requorum.verdict.decide import decide
 from requorum.verdict.values import Finding
+
+_CRIO_WIPES = (
+    "CRI-O may delete its images after a power cut; keep the pause image and these in a registry or an archive that does not "
+    "depend on this cluster: {}"
+)
 
 
 def check_ready(world: World, *, powered_off: Sequence[str] = ()) -> Ready:
@@ -163,10 +168,21 @@ def _asked(connection: Connection, survey: Survey, host: HostEvidence, member: P
         yield "settings", "danger", reach.fault(connection, member.config)
         images += filter(None, [member.pod_image])
     if images:
-        down = kubelet.runtime_fault(connection)
-        yield "images", "danger", down and f"its images cannot be looked for: {down}"
-        yield from (("images", "danger", kubelet.lacks_image(connection, image)) for image in images)
+        yield from _images(connection, images)
         yield "image-gc", "warning", kubelet.disk_pressure(connection, written)
+
+
+def _images(connection: Connection, images: Sequence[str]) -> Iterator[Tried]:
+    """Check that the images are on the host, and would survive a power cut."""
+    socket = kubelet.read(connection).socket
+    if down := kubelet.runtime_fault(connection):
+        yield "images", "danger", f"its images cannot be looked for: {down}"
+    elif not connection.call(containers.has_client, socket):
+        yield "images", "warning", f"its images were not checked: install crictl to query {socket}"
+    else:
+        yield from (("images", "danger", kubelet.lacks_image(connection, image)) for image in images)
+    if "crio" in socket:
+        yield "image-wipe", "warning", _CRIO_WIPES.format(", ".join(dict.fromkeys(images)))
 
 
 def _facts(survey: Survey, host: HostEvidence, member: PlanMember | None) -> dict[str, str]:

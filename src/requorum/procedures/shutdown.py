@@ -138,8 +138,11 @@ def has_room(member: MemberEvidence) -> bool:
 
 
 def expiring(certificates: Mapping[str, Sequence[Certificate]], before: float) -> Iterator[Reason]:
-    """Of each host the certificates that end before a time (seconds since 1970)."""
+    """Of each host the certificates that end before a time (seconds since 1970), or may: they could not be read."""
     for host, own in certificates.items():
+        for unread in (certificate for certificate in own if certificate.fault):
+            text = f"{host}: cannot tell when the certificates in {unread.path} expire: {unread.fault}"
+            yield Reason(code="certificate-expiring", subject=host, text=text)
         if ending := sorted((one.not_after, one.path) for one in own if not one.fault and one.not_after < before):
             day = datetime.datetime.fromtimestamp(ending[0][0], datetime.UTC).date()
             more = f" (and {len(ending) - 1} more)" if ending[1:] else ""

@@ -25,7 +25,7 @@ def directory(plan: Plan) -> Path:
 
 
 def remove(plan: Plan) -> None:
-    """Remove the directory that a killed process left. It holds only dead links: the copies ended with the process."""
+    """Remove the directory that a killed process left. It holds dead links on Linux, and the copies themselves on macOS."""
     shutil.rmtree(directory(plan), ignore_errors=True)
 
 

@@ -8,7 +8,7 @@ from pathlib import Path
 
 from cryptography import x509
 
-from requorum.hosts import files, machine
+from requorum.hosts import files, machine, programs
 from requorum.hosts.connection import Connection
 from requorum.survey.evidence import Certificate
 
@@ -63,9 +63,14 @@ def _names(certificate: x509.Certificate) -> tuple[str, ...]:
 
 def of_kubernetes(host: Connection) -> tuple[Certificate, ...]:
     """Those of the control plane and of kubelet, where kubeadm and Kubespray put them. Some share a file with their key, so only
-    the certificate is cut out, on the host."""
-    found = []
-    for line in machine.output(host, "sh", "-c", _KUBERNETES).splitlines():
+    the certificate is cut out, on the host. A failure to read them is an entry with a ``fault``."""
+    try:
+        done = machine.probe(host, "sh", "-c", _KUBERNETES)
+    except programs.ProgramError as err:
+        done = programs.Completed(out="", err=str(err))
+    fault = programs.last_line(done.err)
+    found = [Certificate(path="/etc/kubernetes", fault=fault)] if fault else []
+    for line in done.out.splitlines():
         path, _, text = line.rpartition(" ")
         with contextlib.suppress(ValueError):
             found.append(_parsed(path, base64.b64decode(text)))

@@ -39,6 +39,8 @@ class History:
 
     samples: tuple[Sample, ...] = ()
     log: str = ""
+    fault: str = ""
+    """Why no sample could be taken."""
 
 
 def of(host: Connection, member: MemberEvidence, db_in_use: int) -> History:
@@ -48,8 +50,8 @@ def of(host: Connection, member: MemberEvidence, db_in_use: int) -> History:
     try:
         wall, awake, asleep = (0.0, 0.0, 0.0) if host.bare else host.call(net.clocks)
         boot, log = machine.boot_id(host), kinds.of(member.deployment).own_log(host, member.deployment, LINES)
-    except (RequorumError, OSError):
-        return History()
+    except (RequorumError, OSError) as err:
+        return History(fault=str(err))
     pids = member.process.pids if isinstance(member.process, ProcessEvidence) else ()
     samples = [Sample(at=time.time(), boot=boot, pids=pids, wall=wall, awake=awake, asleep=asleep, db_in_use=db_in_use)]
     with contextlib.suppress(OSError, RuntimeError):

@@ -1,0 +1,24 @@
+"""Whether a command would start when a daemon runs it. The command is only inspected, never run."""
+
+import os
+import re
+from pathlib import Path
+
+from requorum.hosts import files, programs
+from requorum.hosts.connection import Connection
+
+
+def fault(host: Connection, command: str, search_path: str) -> str:
+    """Return why ``command`` would not start with this PATH; empty if it would. Raises OSError or RequorumError."""
+    program = _find(host, command, search_path)
+    if program is None:
+        return f"{command} is not an executable file" if "/" in command else f"{command} is not in {search_path}"
+    shebang = re.match(rb"#! *(?:/usr/bin/env +(?=\w))?([^\s\0]+)", host.call(files.read_begin, program, 256))
+    if shebang and not _find(host, interpreter := os.fsdecode(shebang[1]), search_path):
+        return f"{program} needs {interpreter}, which is missing"
+    return ""
+
+
+def _find(host: Connection, command: str, search_path: str) -> Path | None:
+    directory, name = os.path.split(command)
+    return host.call(programs.which, name, [os.path.join("/", directory)] if directory else search_path.split(":"))

@@ -1,0 +1,46 @@
+"""Check that the jobs in this user's crontab find requorum. cron's PATH lacks the directories that pipx and uv install to."""
+
+import os
+import re
+from collections.abc import Iterator
+
+from requorum.hosts import launchers, programs
+from requorum.hosts.connection import Here
+from requorum.verdict.values import Finding, Level
+
+_MINIMAL_PATH = "/usr/bin:/bin"
+"""What every cron searches. Some distributions add the rest of ``programs.PATH``."""
+_PATH_SETTING = re.compile(r"PATH\s*=(.*)")
+_JOB = re.compile(r"(?:@\w+|[\d*]\S*(?:\s+\S+){4})\s+(?:(?!PATH=)\w+=\S*\s+)*((?:(?:~|\$HOME)?/[\w./-]*)?\brequorum)\s")
+"""A job that starts with the program. One that sets its own PATH, or uses a wrapper, is not judged."""
+
+
+def findings() -> list[Finding]:
+    """Read the crontab, if there is one, and check its jobs."""
+    try:
+        return list(judge(programs.run(["crontab", "-l"], seconds=10, tied=False).out))
+    except programs.NotFound:
+        return []
+    except (programs.ProgramError, OSError) as err:
+        if isinstance(err, programs.ExitedNonZero) and "no crontab" in err.detail:
+            return []
+        text = f"the crontab could not be checked: {err}"
+        return [Finding(code="probe-failed", level="info", subject="this machine", text=text)]
+
+
+def judge(crontab: str) -> Iterator[Finding]:
+    """Yield a finding for each job that would not start. Raises OSError."""
+    path = ""
+    for number, line in enumerate(map(str.strip, crontab.split("\n")), 1):
+        if setting := _PATH_SETTING.match(line):
+            path = setting[1].strip().strip("\"'")  # cron expands no variables here
+        elif job := _JOB.match(line):
+            command = os.path.expanduser(job[1].replace("$HOME", "~"))
+            if fault := launchers.fault(Here(), command, path or _MINIMAL_PATH):
+                certain = launchers.fault(Here(), command, path or programs.PATH)
+                level: Level = "warning" if certain else "info"
+                text = (
+                    f"line {number} of the crontab {'will' if certain else 'may'} not run: {fault}; "
+                    "run `crontab -e` and give the program's full path"
+                )
+                yield Finding(code="cron-misconfigured", level=level, subject="this machine", text=text, name="cron")
