@@ -14,7 +14,7 @@ from shlex import quote as q
 from requorum.deployments import manifest, parked, settings
 from requorum.deployments.kubelet import Kubelet
 from requorum.deployments.staticpod.values import ControlPod
-from requorum.errors import RequorumError
+from requorum.errors import RequorumError, Unreachable
 from requorum.hosts import containers, net, processes
 from requorum.hosts.connection import Connection
 from requorum.hosts.everywhere import at_once
@@ -61,6 +61,8 @@ def find(host: Connection, local: Kubelet) -> tuple[ControlPod, ...]:
 def _read(host: Connection, path: Path) -> _Read | None:
     try:
         pod = manifest.read_pod(parked.read(host, path), str(path))
+    except Unreachable:
+        raise
     except (OSError, RequorumError):
         return None
     if pod is None:

@@ -81,20 +81,20 @@ def disk_pressure(host: Connection, written: Mapping[str, int]) -> str:
     if "containerd" in local.socket:
         store = host.call(images.setting, "root") or "/var/lib/containerd"
     folders = {thresholds.IMAGES: store, thresholds.NODE: local.root}
-    watched = {signal: disk for signal, folder in folders.items() if (disk := _file_system(host, folder))}
-    by_device = {disk.device: size for folder, size in written.items() if (disk := _file_system(host, folder))}
+    try:
+        watched = {signal: _file_system(host, folder) for signal, folder in folders.items()}
+        by_device = {_file_system(host, folder).device: size for folder, size in written.items()}
+    except (programs.ProgramError, IndexError, ValueError) as err:
+        return f"kubelet may be short of disk space; df gave no usable answer ({err})"
     return thresholds.crossed(local.thresholds, watched, by_device)
 
 
-def _file_system(host: Connection, folder: str) -> FileSystem | None:
-    """Where a folder lies, or would lie; None where df does not tell."""
+def _file_system(host: Connection, folder: str) -> FileSystem:
+    """Where a folder lies, or would lie. Raises ProgramError, or IndexError or ValueError for unexpected output."""
     path = next((path for path in (Path(folder), *Path(folder).parents) if host.call(files.there, path)), Path("/"))
     argv = ["df", "-B1", "--output=size,avail,source,target", "--", str(path)]
-    try:
-        size, free, device, mount = host.call(programs.run, argv, seconds=DF_SECONDS).out.splitlines()[1].split(None, 3)
-        return FileSystem(device=device, mount=mount, size=int(size), free=int(free))
-    except (programs.ProgramError, IndexError, ValueError):
-        return None
+    size, free, device, mount = host.call(programs.run, argv, seconds=DF_SECONDS).out.splitlines()[1].split(None, 3)
+    return FileSystem(device=device, mount=mount, size=int(size), free=int(free))
 
 
 def runs(host: Connection) -> bool:

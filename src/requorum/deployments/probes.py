@@ -38,7 +38,8 @@ def paused(host: Connection) -> Iterator[None]:
         host.call(units.stop, kubelet.UNIT)
         yield
     finally:
-        if machine.output(host, "systemctl", "is-active", f"{TIMER}.timer"):  # else a shutdown has come in between
+        (pending,) = host.call(units.show, [f"{TIMER}.timer"])  # if this fails, the timer starts kubelet
+        if pending.active == "active":  # else a shutdown has come in between
             host.call(units.start, [kubelet.UNIT], wait=False)
         cancel_timer(host)
 

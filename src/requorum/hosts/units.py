@@ -219,7 +219,7 @@ def _fences(unit: str) -> list[_Fence]:
         path = folder_of(unit) / name
         try:
             lines = files.read_file(path).decode(errors="replace").splitlines()
-        except OSError:
+        except FileNotFoundError:
             continue
         run = next((line[len(MARK) :].split(":")[0].strip() for line in lines if line.startswith(MARK)), "")
         before = next((line[len(BEFORE) :].strip() for line in lines if line.startswith(BEFORE)), "")

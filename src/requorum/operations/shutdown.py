@@ -163,7 +163,7 @@ def _surveyed(world: World, off: Sequence[str], within: float) -> tuple[Survey, 
         raise Unreachable(
             "no host has told in time what it runs",
             changed="nothing was stopped",
-            hint="on each host: systemctl poweroff",
+            hint="on each host: systemctl poweroff --ignore-inhibitors",
         ) from err
 
 

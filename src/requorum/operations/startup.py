@@ -325,9 +325,7 @@ def _clocks(
 ) -> tuple[list[Reason], list[str]]:
     """Warnings and notes; raises Refused for a wrong clock while nothing runs by it yet."""
     wrong = [
-        Reason(
-            code="clock-wrong", subject=name, text=f"{name}: {why} ({services[name].says or 'no time service answers'})"
-        )
+        Reason(code="clock-wrong", subject=name, text=f"{name}: {why} ({services[name].says or services[name].fault})")
         for name, why in procedure.wrong_clocks(survey).items()
     ]
     if wrong and not force and not gates.living(survey):

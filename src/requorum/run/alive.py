@@ -52,7 +52,7 @@ def answering(context: Context, members: Sequence[PlanMember]) -> str:
     others = [context.host(member) for member in context.plan.members if member.host not in away]
     urls = [url for member in members for url in (member.config.endpoint, *member.config.peer_urls)]
     tried = [(host, url) for url in urls for host in (others or [Here()])]
-    found = at_once(lambda pair: _answers(*pair), tried)
+    found = _answers(tried)
     return next((url for (_, url), answered in zip(tried, found, strict=True) if answered), "")
 
 
@@ -60,7 +60,7 @@ def refuse_answering(plan: Plan, listed: Sequence[Peer], hosts: Sequence[Connect
     """Raise Refused where the member that a plan takes for lost answers one of these hosts, at a URL that the cluster lists."""
     urls = {url for peer in listed if plan.lost and peer.id == plan.replaces for url in peer.peer_urls}
     tried = [(host, url) for url in sorted(urls) for host in hosts]
-    for (host, url), answered in zip(tried, at_once(lambda pair: _answers(*pair), tried), strict=True):
+    for (host, url), answered in zip(tried, _answers(tried), strict=True):
         if answered:
             raise Refused(
                 f"{plan.lost} is not lost: {url} answers (asked from {host.name})",
@@ -70,11 +70,24 @@ def refuse_answering(plan: Plan, listed: Sequence[Peer], hosts: Sequence[Connect
             )
 
 
-def _answers(host: Connection, url: str) -> bool:
-    try:
-        return live.answers(host, url)
-    except (RequorumError, OSError):
-        return False
+def _answers(tried: Sequence[tuple[Connection, str]]) -> list[bool]:
+    """Probe each URL from its host. Raises RequorumError if no host could probe a URL: that does not show that it is silent."""
+    probed: set[str] = set()
+    failures: dict[str, str] = {}
+
+    def probe(host: Connection, url: str) -> bool:
+        try:
+            answered = live.answers(host, url)
+        except (RequorumError, OSError) as err:
+            failures[url] = str(err)
+            return False
+        probed.add(url)
+        return answered
+
+    found = at_once(lambda pair: probe(*pair), tried)
+    if url := min(failures.keys() - probed, default=""):
+        raise RequorumError(f"cannot tell whether {url} answers: {failures[url]}", hint="rerun the command")
+    return found
 
 
 def _leads(context: Context, member: PlanMember) -> bool:

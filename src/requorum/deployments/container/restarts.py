@@ -27,8 +27,12 @@ def refuse_to_wake(host: Connection, engine: str, where: str) -> None:
     argv = ["systemctl", "show", "--property=SubState", "--property=Job", "docker.socket", "docker.service"]
     try:
         states = host.call(programs.run, argv, seconds=ASK_SECONDS).out
-    except programs.ProgramError:
-        return  # without systemd nothing listens in its place
+    except programs.ProgramError as err:
+        if isinstance(err, programs.NotFound) or "not been booted with systemd" in err.detail:
+            return  # without systemd nothing listens in its place
+        raise RequorumError(
+            f"{where}: cannot tell whether docker is stopped: {err}", hint="check `systemctl status docker` there"
+        ) from err
     if would_wake(states):
         raise RequorumError(
             f"{where}: docker is stopped; a question about etcd's container would start it, and it may start etcd by itself",

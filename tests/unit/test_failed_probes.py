@@ -1,0 +1,55 @@
+"""A probe that fails is reported with its reason, and never taken for an answer."""
+
+from pathlib import Path
+from types import SimpleNamespace
+
+import pytest
+
+from requorum.deployments import controlplane
+from requorum.deployments.container import restarts
+from requorum.errors import RequorumError, Unreachable
+from requorum.hosts import lsof, machine, programs
+from requorum.procedures import shutdown
+from requorum.run import alive
+from requorum.survey import certificates
+
+
+def failing(error):
+    def call(*_, **__):
+        raise error
+
+    return SimpleNamespace(name="node1", call=call)
+
+
+STUCK = failing(programs.TimedOut(["program"], "did not end in time"))
+LOST = failing(Unreachable("the connection dropped"))
+
+
+def test_the_time_service():
+    assert "did not end in time" in machine.time_service(STUCK).fault
+
+
+def test_unread_certificates_may_expire():
+    (reason,) = shutdown.expiring({"node1": certificates.of_kubernetes(STUCK)}, 0)
+    assert "did not end in time" in reason.text
+
+
+def test_docker_is_not_woken_on_a_guess():
+    with pytest.raises(RequorumError, match="did not end in time"):
+        restarts.refuse_to_wake(STUCK, "docker", "node1")
+
+
+def test_an_unread_manifest_is_not_skipped():
+    with pytest.raises(Unreachable):
+        controlplane.ready_url(LOST, SimpleNamespace(manifest=Path("/manifests/kube-apiserver.yaml")))
+
+
+def test_a_member_that_nobody_could_probe_is_not_lost():
+    plan, peer = SimpleNamespace(lost="m3", replaces=3), SimpleNamespace(id=3, peer_urls=["http://127.0.0.1:1"])
+    with pytest.raises(RequorumError, match="the connection dropped"):
+        alive.refuse_answering(plan, [peer], [LOST])
+
+
+def test_lsof(tmp_path):
+    with pytest.raises(RequorumError, match="cannot tell"):
+        lsof.writers([str(tmp_path / "missing")])
