@@ -2,6 +2,7 @@
 
 import functools
 import os
+import re
 import sys
 from pathlib import Path
 
@@ -28,11 +29,12 @@ def tool(*argv: str | Path, cwd: Path = ROOT, **more: str) -> str:
     return run(argv, seconds=BUILD_SECONDS, env=env | more, cwd=cwd).stdout
 
 
-def install(target: Path, python: str, machine: str) -> None:
+def install(target: Path, python: str, machine: str, without: tuple[str, ...] = ()) -> None:
     """Unpack requorum's dependencies into a folder, for a version of Python and a kind of processor."""
     target.mkdir(parents=True, exist_ok=True)
     wanted = target / "requirements.txt"
-    wanted.write_text(tool(sys.executable, ROOT / "dev", "lock", "--runtime"))
+    entries = re.split(r"(?m)^(?=\w)", tool(sys.executable, ROOT / "dev", "lock", "--runtime"))
+    wanted.write_text("".join(entry for entry in entries if entry.partition("==")[0] not in without))
     tool(
         *(
             "uv",

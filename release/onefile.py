@@ -11,6 +11,8 @@ from release import common
 
 PYTHONS = ("3.11", "3.12", "3.13", "3.14", "3.15")
 MACHINES = ("x86_64", "aarch64")
+NO_WHEEL = {"3.15": ("pyyaml",)}
+"""These versions use the pure-Python modules from an older version's wheel, which are slower."""
 
 _ENTRY = f"""
 import os, sys
@@ -32,7 +34,7 @@ def build(wheel: Path, work: Path, target: Path) -> None:
     site = work / "one-file"
     for machine in MACHINES:
         for python in PYTHONS:
-            common.install(work / f"{machine}-{python}", python, machine)
+            common.install(work / f"{machine}-{python}", python, machine, NO_WHEEL.get(python, ()))
             shutil.copytree(work / f"{machine}-{python}", site / machine, dirs_exist_ok=True, copy_function=_first)
     with zipfile.ZipFile(wheel) as archive:
         archive.extractall(site)
