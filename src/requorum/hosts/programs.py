@@ -6,9 +6,11 @@ import contextlib
 import ctypes
 import os
 import re
+import selectors
 import shlex
 import signal
 import subprocess
+import time
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
@@ -51,6 +53,10 @@ class TimedOut(ProgramError):
     """It did not end in time and was killed."""
 
 
+class TooMuchOutput(ProgramError):
+    """Its output exceeded the limit, and it was killed."""
+
+
 class Killed(ProgramError):
     """A signal ended it."""
 
@@ -80,6 +86,7 @@ def run(
     env: Mapping[str, str] | None = None,
     cwd: str | None = None,
     tied: bool = True,
+    max_bytes: int = 0,
 ) -> Completed:
     """Run a program to its end; raises a :class:`ProgramError` that tells the four ways of failing apart.
 
@@ -101,7 +108,7 @@ def run(
         raise NotFound(args, f"cannot be run: {err.strerror}") from err
     _RUNNING.add(child.pid)
     try:
-        raw = child.communicate(timeout=seconds)
+        raw = _limited_output(child, args, seconds, max_bytes) if max_bytes else child.communicate(timeout=seconds)
     except subprocess.TimeoutExpired as err:
         _kill_session(child)
         complaint = (err.stderr or b"").decode(errors="replace")
@@ -117,6 +124,33 @@ def run(
     if child.returncode:
         raise ExitedNonZero(args, f"failed with status {child.returncode}", complaint or out)
     return Completed(out=out, err=complaint)
+
+
+def _limited_output(
+    child: subprocess.Popen[bytes], args: list[str], seconds: float, max_bytes: int
+) -> tuple[bytes, bytes]:
+    """Wait for a program and return its stdout and stderr. Raise TooMuchOutput once they exceed ``max_bytes`` together."""
+    assert child.stdout is not None
+    assert child.stderr is not None
+    out: list[bytes] = []
+    err: list[bytes] = []
+    deadline, size = time.monotonic() + seconds, 0
+    with selectors.DefaultSelector() as selector:
+        selector.register(child.stdout, selectors.EVENT_READ, out)
+        selector.register(child.stderr, selectors.EVENT_READ, err)
+        while selector.get_map():
+            if time.monotonic() >= deadline:
+                raise subprocess.TimeoutExpired(args, seconds, stderr=b"".join(err))
+            for key, _ in selector.select(deadline - time.monotonic()):
+                chunk = os.read(key.fd, 1 << 16)
+                key.data.append(chunk)
+                size += len(chunk)
+                if not chunk:
+                    selector.unregister(key.fileobj)
+            if size > max_bytes:
+                raise TooMuchOutput(args, f"printed more than the limit of {max_bytes >> 20} MiB")
+    child.communicate(timeout=max(deadline - time.monotonic(), 1))
+    return b"".join(out), b"".join(err)
 
 
 def _kill_session(child: subprocess.Popen[bytes]) -> None:
