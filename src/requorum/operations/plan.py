@@ -180,12 +180,7 @@ def _exists(path: Path) -> UsageError:
 
 def load(path: Path) -> Plan:
     """A plan that was saved; raises UsageError unless it is whole and makes sense."""
-    try:
-        made = codec.decode(files.read_file(path), Plan)
-    except OSError as err:
-        raise UsageError(f"{path}: {err.strerror}") from err
-    except UsageError as err:
-        raise UsageError(f"{path}: {err.message}") from err
+    made = codec.load(path, Plan)
     if made.switches:
         raise UsageError(f"{path} is the plan of a {made.kind}", hint="type that command: it plans anew each time")
     names = {member.name for member in made.members}

@@ -6,12 +6,10 @@ from functools import partial
 from pathlib import Path
 
 import anyio
-import msgspec
 
-from requorum import decoding
-from requorum.errors import Unreachable, UsageError
+from requorum.errors import Unreachable
 from requorum.etcd.binaries import Binaries
-from requorum.hosts import files, openssh
+from requorum.hosts import openssh
 from requorum.operations import hosts
 from requorum.operations.hosts import World
 from requorum.procedures import names
@@ -30,15 +28,7 @@ def judged(survey: Survey, seen_revision: int = 0) -> SurveyAndVerdict:
 
 def load(path: Path) -> Survey:
     """A survey out of a file, perhaps of another machine; raises UsageError."""
-    try:
-        answer = decoding.from_json(files.read_file(path), object)
-    except OSError as err:
-        raise UsageError(f"{path}: {err.strerror}") from err
-    except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as err:
-        raise UsageError(f"{path}: not a survey: {err}") from err
-    if isinstance(answer, dict) and "survey" in answer:
-        answer = answer["survey"]
-    return codec.decode(msgspec.json.encode(answer), Survey)
+    return codec.load(path, Survey, wrapper="survey")
 
 
 def survey_dirs(

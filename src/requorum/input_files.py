@@ -1,0 +1,100 @@
+"""Read the operator's input files within the limits of docs/reference/limits.md."""
+
+import codecs
+import contextlib
+import os
+import stat
+from collections.abc import Iterator
+from pathlib import Path
+
+from requorum.errors import UsageError
+from requorum.etcdfiles.faults import open_regular
+
+MAX_BYTES = 8 << 20
+MAX_DEPTH = 100
+TOO_DEEP = f"nested deeper than the limit of {MAX_DEPTH} levels"
+LIMITS_HINT = "check that this is the intended file; docs/reference/limits.md lists the limits"
+_WIDE_ENCODINGS = {
+    codecs.BOM_UTF32_LE: "UTF-32",  # first, because it starts with UTF-16's mark
+    codecs.BOM_UTF32_BE: "UTF-32",
+    codecs.BOM_UTF16_LE: "UTF-16",
+    codecs.BOM_UTF16_BE: "UTF-16",
+}
+
+
+class LimitError(UsageError):
+    """An input exceeds a limit or may be endless. It must not be passed to another reader."""
+
+
+class Malformed(ValueError):
+    """A parser's error, without the file name. ``line`` counts from 1, and is 0 if unknown."""
+
+    def __init__(self, what: str, line: int = 0) -> None:
+        super().__init__(what)
+        self.what = what
+        self.line = line
+
+
+class OverLimit(Malformed):
+    """The parser stopped at a limit."""
+
+
+@contextlib.contextmanager
+def parsing(path: Path, hint: str = "") -> Iterator[None]:
+    """Turn a parser's error into a UsageError that names ``path`` and the line."""
+    try:
+        yield
+    except Malformed as err:
+        place = f"{path}, line {err.line}" if err.line else str(path)
+        if isinstance(err, OverLimit):
+            raise LimitError(f"{place}: {err.what}", hint=LIMITS_HINT) from err
+        raise UsageError(f"{place}: {err.what}", hint=hint) from err
+
+
+def read(path: Path, max_bytes: int = MAX_BYTES) -> bytes:
+    """Return the content of a regular file; raises UsageError. Devices and oversized files are never opened."""
+    try:
+        info = os.stat(path)
+        if not stat.S_ISREG(info.st_mode):
+            raise LimitError(f"{path}: not a regular file", hint="save the input to a file, and name that file")
+        if info.st_size <= max_bytes:
+            with open(path, "rb", opener=open_regular) as file:
+                raw = file.read(info.st_size + 1) or b""
+                if len(raw) > info.st_size:  # the file is growing, or reports no size as those in /proc do
+                    raw += file.read(max_bytes - info.st_size) or b""
+            if len(raw) <= max_bytes:
+                return raw
+    except (OSError, ValueError) as err:
+        raise UsageError(f"{path}: {getattr(err, 'strerror', None) or err}") from err
+    raise LimitError(f"{path}: larger than the limit of {max_bytes >> 20} MiB", hint=LIMITS_HINT)
+
+
+def encoding_of(raw: bytes) -> str:
+    """Return the encoding that a byte order mark declares, or UTF-8."""
+    return next((name for mark, name in _WIDE_ENCODINGS.items() if raw.startswith(mark)), "UTF-8")
+
+
+def decode(raw: bytes) -> str:
+    """Return the text of a file, without its byte order mark; raises Malformed."""
+    encoding = encoding_of(raw)
+    try:
+        return raw.decode(encoding).removeprefix("\ufeff")
+    except UnicodeDecodeError as err:
+        line = raw[: err.start].decode(encoding, "replace").count("\n") + 1
+        raise Malformed(f"not {encoding}; save the file as UTF-8", line) from err
+
+
+def check_depth(value: object) -> None:
+    """Raise OverLimit if the lists and dicts of ``value`` are nested too deeply."""
+    containers = (dict, list)
+    level = [value] if isinstance(value, containers) else []
+    for _ in range(MAX_DEPTH + 1):
+        if not level:
+            return
+        level = [
+            child
+            for parent in level
+            for child in (parent.values() if isinstance(parent, dict) else parent)
+            if isinstance(child, containers)
+        ]
+    raise OverLimit(TOO_DEEP)
