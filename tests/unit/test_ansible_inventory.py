@@ -10,6 +10,7 @@ from hypothesis import HealthCheck, example, given, settings
 from hypothesis import strategies as st
 
 from requorum.errors import UsageError
+from requorum.input_files import Malformed
 from requorum.inventory.ansible import document as ansible_document
 from requorum.inventory.ansible import ini as ansible_ini
 from requorum.inventory.ansible import inventory as ansible
@@ -17,7 +18,7 @@ from requorum.inventory.ansible import patterns as ansible_patterns
 from requorum.inventory.ansible import yaml as ansible_yaml
 from requorum.inventory.ansible.groups import Groups
 from requorum.inventory.ansible.templates import resolve
-from requorum.inventory.ansible.values import AnsibleHost, AnsibleInventory, Malformed, Vaulted
+from requorum.inventory.ansible.values import AnsibleHost, AnsibleInventory, Vaulted
 from requorum.inventory.kubespray import KubesprayHost, kubespray_hosts
 
 pytestmark = pytest.mark.timeout(60)
@@ -204,7 +205,7 @@ def test_no_repr_shows_what_may_be_a_password() -> None:
         ("hosts.yml", "etcd:\n  hosts: {n1: [}\n", "line 2: not YAML"),
         ("hosts.yml", "etcd: {hosts: {22: }}\n", "write it in quotes"),
         ("hosts.yml", "- n1\n", "must be a mapping of groups"),
-        ("hosts.yml", "a: &x {children: *x}\n", "an alias refers to what it is in"),
+        ("hosts.yml", "a: &x {children: *x}\n", "the alias *x contains itself"),
         ("hosts.yml", "plugin: aws_ec2\nregions: [x]\n", "which only Ansible runs"),
         ("hosts.yml", "etcd: !odd {}\n", "the tag '!odd' is not known"),
     ],
@@ -227,11 +228,11 @@ def test_a_script_is_not_run(elsewhere: Path) -> None:
     assert not (elsewhere / "ran").exists()
 
 
-def test_no_file_is_read_by_half(elsewhere: Path) -> None:
-    """In a folder, a malformed file is passed over whole: the hosts above its fault are not taken for all there are."""
+def test_a_malformed_file_in_a_directory(elsewhere: Path) -> None:
+    """As in Ansible, the hosts above the error count, and a note names the line."""
     folder = written(elsewhere / "inv", a_ini="n1\n", b_ini="n2\nn3 stray\n")
     inventory = read(folder)
-    assert [host.name for host in inventory.hosts] == ["n1"]
+    assert [host.name for host in inventory.hosts] == ["n1", "n2"]
     assert any("b.ini, line 2" in note for note in inventory.notes)
 
 

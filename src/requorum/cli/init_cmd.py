@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import io
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -13,6 +12,7 @@ from requorum.cli import options
 from requorum.errors import RequorumError, UsageError
 
 if TYPE_CHECKING:
+    from requorum.deployments.values import Named
     from requorum.inventory.inventory import Host
     from requorum.operations.hosts import Where
     from requorum.survey.evidence import HostEvidence, MemberEvidence
@@ -35,12 +35,10 @@ def init(where: Where, cluster: str, save: Path) -> int:
 
     It holds roles, units and how to reach the hosts. Names, URLs, directories and certificates are read from the hosts each time.
     """
-    from ruamel.yaml import YAML
-
     from requorum.cli import screen
     from requorum.hosts import files
-    from requorum.inventory import hooks
-    from requorum.inventory.inventory import SCHEMA
+    from requorum.inventory import hooks, own_yaml
+    from requorum.inventory.inventory import SCHEMA, from_tree
     from requorum.operations.hosts import opened
     from requorum.operations.survey import survey_hosts
 
@@ -55,13 +53,14 @@ def init(where: Where, cluster: str, save: Path) -> int:
         hosts = {host.name: _entry(host, seen[host.name], members.get(host.name)) for host in world.inventory.hosts}
         hosts |= {host.name: {"roles": [*host.roles], **_way(host)} for host in world.inventory.workers}
         name = cluster or world.inventory.cluster
-        others = {other: named.as_written() for other, named in world.inventory.others.items()}
+        others = {other: named.as_written() | _settings(named) for other, named in world.inventory.others.items()}
         accepted = {one.name: {"date": one.date, "reason": one.reason} for one in world.inventory.accepted}
         after_recovery = [hooks.as_written(hook) for hook in world.inventory.after_recovery.declared]
     left_out = [host for host, entry in hosts.items() if not entry.get("roles")]
     data = {
         "schema": SCHEMA,
         "cluster": name,
+        **({"snapshots": [*world.inventory.snapshots]} if world.inventory.snapshots else {}),
         **({"clusters": others} if others else {}),
         **({"accepted": accepted} if accepted else {}),
         **({hooks.KEY: after_recovery} if after_recovery else {}),
@@ -69,11 +68,14 @@ def init(where: Where, cluster: str, save: Path) -> int:
     }
     if not data["hosts"]:
         raise RequorumError("no etcd and no API server was found on these hosts")
-    out = io.StringIO()
-    yaml = YAML()
-    yaml.default_flow_style = None
-    yaml.dump(data, out)
-    if not files.create_exclusively(save.absolute(), out.getvalue().encode()):
+    text = own_yaml.dump(data)
+    try:
+        from_tree(own_yaml.parse(text), save)
+    except UsageError as err:
+        raise UsageError(
+            f"the new inventory would be invalid: {err.message}", hint=err.hint, changed="nothing was written"
+        ) from err
+    if not files.create_exclusively(save.absolute(), text.encode()):
         raise UsageError(f"{save} exists already")
     screen.console().print(f"{save}: {len(data['hosts'])} hosts of cluster {name}")
     for host in left_out:
@@ -81,6 +83,11 @@ def init(where: Where, cluster: str, save: Path) -> int:
             f"left out: {host} ({seen[host].unreachable or 'neither etcd nor an API server is there'})"
         )
     return errors.DONE_WITH_WARNINGS if left_out else errors.DONE
+
+
+def _settings(named: Named) -> dict[str, str]:
+    """Return the keys that the operator set for a deployment. ``as_written`` omits a static pod's manifest."""
+    return {key: getattr(named, key) for key in named.keys if getattr(named, key)}
 
 
 def _entry(host: Host, seen: HostEvidence, member: MemberEvidence | None) -> dict[str, Any]:

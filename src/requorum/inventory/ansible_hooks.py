@@ -11,19 +11,21 @@ _MAX_DEPTH = 3
 
 def declared(inventory: AnsibleInventory) -> object:
     """Return the variable with its templates filled in, or None. Raises UsageError unless all hosts that have it agree."""
-    values = {
-        host.name: _filled(host.variables[ANSIBLE_VARIABLE], host, inventory)
-        for host in inventory.hosts
-        if host.variables.get(ANSIBLE_VARIABLE) is not None
-    }
-    first = next(iter(values), "")
-    for name, value in values.items():
-        if value != values[first]:
+    first, expected, literal = "", None, None
+    for host in inventory.hosts:
+        written = host.variables.get(ANSIBLE_VARIABLE)
+        if written is None or written is literal:
+            continue
+        value = _filled(written, host, inventory)
+        if not first:
+            first, expected = host.name, value
+            literal = written if value == written else None  # without templates, it is the same for all who share it
+        elif value != expected:
             raise UsageError(
-                f"{inventory.path}: {ANSIBLE_VARIABLE} differs between {first} and {name}",
+                f"{inventory.path}: {ANSIBLE_VARIABLE} differs between {first} and {host.name}",
                 hint="set it once, in group_vars/all; run_on selects the host",
             )
-    return values.get(first)
+    return expected
 
 
 def _filled(value: object, host: AnsibleHost, inventory: AnsibleInventory, depth: int = 0) -> object:

@@ -2,7 +2,6 @@
 
 import difflib
 import os
-import re
 from collections.abc import Mapping
 from dataclasses import replace
 from pathlib import Path
@@ -10,20 +9,20 @@ from pathlib import Path
 from requorum.deployments.staticpod.values import NamedPod
 from requorum.deployments.systemd.values import NamedUnit
 from requorum.errors import UsageError
-from requorum.hosts import files
 from requorum.hosts.address import Address
-from requorum.inventory import ansible_hooks, hooks, owners
+from requorum.inventory import ansible_hooks, detect, hooks, owners
 from requorum.inventory import inventory as own
 from requorum.inventory.ansible import inventory as ansible
 from requorum.inventory.ansible import settings
+from requorum.inventory.fields import CONTROL, Field, Invalid
 from requorum.inventory.inventory import Host, Inventory
-from requorum.inventory.kubespray import KubesprayHost, kubespray_hosts
+from requorum.inventory.kubespray import DERIVED_GROUPS, KubesprayHost, kubespray_hosts
 
 DEFAULTS = ("requorum.yaml", "inventory.yaml")
 _BOTH = ("etcd", "control-plane")
 _EVENTS = "events"
 _TYPED = ("ansible_user", "ansible_private_key_file")
-_SNIFFED_BYTES = 1 << 16
+_ACCEPTED = "requorum_accepted"
 
 
 def open_inventory(
@@ -52,8 +51,8 @@ def open_inventory(
 def host_names(path: Path | None) -> list[str]:
     """The hosts of an inventory by its files alone: Ansible, whose plugins may call anybody, is not asked."""
     path = _named(path)
-    if _is_own(path):
-        return [host.name for host in own.load(path).hosts]
+    if tree := detect.own_tree(path):
+        return [host.name for host in own.from_tree(tree, path).hosts]
     return [host.name for host in kubespray_hosts(ansible.load(path, use_ansible=False))]
 
 
@@ -67,28 +66,31 @@ def _named(path: Path | None) -> Path:
             "no inventory was named",
             hint="name one with -i FILE or hosts with --hosts A,B,C, or give data dirs: requorum survey DIR…",
         )
+    if not os.path.lexists(path) and os.access(path.parent, os.X_OK):
+        raise UsageError(f"{path}: No such file or directory", hint="name the inventory with -i FILE")
     return path
 
 
 def _open(path: Path | None, typed: Mapping[str, str]) -> Inventory:
     path = _named(path)
-    if not _is_own(path):
+    tree = detect.own_tree(path)
+    if tree is None:
         return _of_ansible(path, typed)
-    found = own.load(path)
+    found = own.from_tree(tree, path)
     login = [typed.get(name, "") for name in _TYPED]
     hosts, workers = (tuple(_with(host, *login) for host in some) for some in (found.hosts, found.workers))
     return replace(found, hosts=hosts, workers=workers)
 
 
 def _with(host: Host, user: str, key: str) -> Host:
-    if host.address.local:
+    if host.address.local or not (user or key):
         return host
     return replace(host, address=replace(host.address, user=host.address.user or user, key=host.address.key or key))
 
 
 def _of_ansible(path: Path, typed: Mapping[str, str]) -> Inventory:
     """The etcd and control-plane hosts of an Ansible inventory; its folder's name is the cluster's."""
-    read = ansible.load(path)
+    read = ansible.load_with_groups(path, DERIVED_GROUPS)
     configured = settings.load(os.environ, Path.cwd())
     hosts = kubespray_hosts(read, {**configured.ways, **typed})
     if not any("etcd" in host.roles for host in hosts):
@@ -106,22 +108,51 @@ def _of_ansible(path: Path, typed: Mapping[str, str]) -> Inventory:
         if any(host.etcd_events_cluster_enabled for host in hosts)
         else {}
     )
-    said = next(filter(None, (host.variables.get("requorum_accepted") for host in read.hosts)), None)
-    accepted, faults = own.accepted_in(path, said)
+    written = next(filter(None, (host.variables.get(_ACCEPTED) for host in read.hosts)), None)
+    try:
+        accepted = own.accepted_in(Field(written, (_ACCEPTED,)))
+    except Invalid as err:
+        accepted = ()
+        notes.append(own.none_accepted(f"{path}: {err}"))
     workers = kubespray_hosts(read, {**configured.ways, **typed}, workers=True)
     roles = {host.name: host.roles for host in (*hosts, *workers)}
+    try:
+        for host in (*hosts, *workers):
+            _check_names(host)
+        declared = Field(ansible_hooks.declared(read), (hooks.ANSIBLE_VARIABLE,))
+        after_recovery = hooks.parse(declared, path, roles, name, others)
+    except Invalid as err:
+        raise UsageError(f"{path}: {err}", hint=err.hint) from err
     return Inventory(
         path=path.resolve(),
         cluster=name,
         hosts=tuple(_host(host) for host in hosts),
         tools=None,
         snapshots=(),
-        notes=tuple(dict.fromkeys((*read.notes, *notes, *faults))),
+        notes=tuple(dict.fromkeys((*read.notes, *notes))),
         accepted=accepted,
         others=others,
         workers=tuple(map(_host, workers)),
-        after_recovery=hooks.parse(ansible_hooks.declared(read), path, hooks.ANSIBLE_VARIABLE, roles, name, others),
+        after_recovery=after_recovery,
     )
+
+
+def _check_names(host: KubesprayHost) -> None:
+    """Raise Invalid for a name that cannot be printed or passed to ssh."""
+    names = {
+        "inventory_hostname": host.name,
+        "etcd_member_name": host.etcd_member_name,
+        "ansible_host": host.address,
+        "ansible_user": host.user,
+        "ansible_private_key_file": host.private_key_file,
+        "ansible_python_interpreter": host.python.strip(),
+    }
+    for variable, name in names.items():
+        Field(name, (host.name, variable)).name()
+    for word in host.ssh_arguments:
+        Field(word, (host.name, "ssh arguments")).argument()
+    if host.bastion:
+        _check_names(host.bastion)
 
 
 def _host(host: KubesprayHost) -> Host:
@@ -142,25 +173,12 @@ def _address(host: KubesprayHost) -> Address:
     )
 
 
-_OWN = re.compile(rb"""^(\{\s*)?["']?(schema|hosts|cluster)["']?\s*:""", re.MULTILINE)
-"""How a line of requorum's own inventory begins. At the top of an Ansible inventory stand groups, and ``hosts`` is none."""
-
-
-def _is_own(path: Path) -> bool:
-    """Whether a file is requorum's own; what is no Ansible inventory either is read as one, for its error."""
-    if path.is_dir():
-        return False
-    try:
-        text = files.read_begin(path, _SNIFFED_BYTES) if path.is_file() else b""
-    except OSError:
-        return True
-    return not path.is_file() or bool(_OWN.search(text))
-
-
 def _plain(hosts: str, user: str, key: str) -> Inventory:
     names = [name.strip() for name in hosts.split(",") if name.strip()]
     if not names or any(name.startswith("-") for name in names):
         raise UsageError(f"--hosts {hosts!r} names no host")
+    if any(map(CONTROL.search, names)):
+        raise UsageError(f"--hosts {hosts!r} contains a control character", hint="separate the hosts with commas")
     found = []
     for name in names:
         own_user, _, host = name.rpartition("@")

@@ -1,13 +1,12 @@
 """Parse the inventory's ``after_recovery`` list: the commands that run, in order, after a recovery or a startup."""
 
-import difflib
 import os
 import re
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
-from requorum.errors import UsageError
+from requorum.inventory.fields import Field, Unquoted
 
 KEY = "after_recovery"
 ANSIBLE_VARIABLE = "requorum_after_recovery"
@@ -55,26 +54,21 @@ class AfterRecovery:
 
 
 def parse(
-    data: object, path: Path, key: str, roles: Mapping[str, Sequence[str]], main: str, others: Collection[str]
+    declared: Field, path: Path, roles: Mapping[str, Sequence[str]], main: str, others: Collection[str]
 ) -> AfterRecovery:
-    """Validate the list under ``key`` in the inventory ``path``; raises UsageError that names the entry.
+    """Validate the list of hooks in the inventory ``path``; raises Invalid.
 
     ``roles`` are the roles of each host. ``main`` and ``others`` are the names of the clusters.
     """
-    if data is None:
+    if declared.unset:
         return AfterRecovery()
-    if not isinstance(data, list):
-        raise UsageError(f"{path}: {key} must be a list", hint=_EXAMPLE)
-    hooks: list[Hook] = []
-    for number, entry in enumerate(data, 1):
-        try:
-            hook = _hook(entry, number, roles, main, others)
-            if any((earlier.name, earlier.cluster) == (hook.name, hook.cluster) for earlier in hooks):
-                raise UsageError(f"an earlier hook is also named {hook.name!r}", hint="give each hook its own name")
-        except UsageError as err:
-            raise UsageError(f"{path}: {key}, entry {number}: {err.message}", hint=err.hint) from err
-        hooks.append(hook)
-    return AfterRecovery(origin=Origin(path=str(path)), declared=tuple(hooks))
+    hooks: dict[tuple[str, str], Hook] = {}
+    for number, entry in enumerate(declared.entries(_EXAMPLE), 1):
+        hook = _hook(entry, number, roles, main, others)
+        if (hook.name, hook.cluster) in hooks:
+            raise entry["name"].invalid(f"an earlier hook is also named {hook.name!r}", "give each hook its own name")
+        hooks[hook.name, hook.cluster] = hook
+    return AfterRecovery(origin=Origin(path=str(path)), declared=tuple(hooks.values()))
 
 
 def as_written(hook: Hook) -> dict[str, object]:
@@ -83,54 +77,46 @@ def as_written(hook: Hook) -> dict[str, object]:
     return {**entry, **({"cluster": hook.cluster} if hook.cluster else {})}
 
 
-def _hook(entry: object, number: int, roles: Mapping[str, Sequence[str]], main: str, others: Collection[str]) -> Hook:
-    if not isinstance(entry, dict):
-        raise UsageError("it must be a mapping with a command", hint=_EXAMPLE)
-    for key in entry:
-        _one_of(key, _KEYS, "key")
-    command = _command(entry.get("command"))
+def _hook(entry: Field, number: int, roles: Mapping[str, Sequence[str]], main: str, others: Collection[str]) -> Hook:
+    if not isinstance(entry.value, dict):
+        raise entry.wrong_type("a mapping with a command", _EXAMPLE)
+    entry.allow(*_KEYS)
+    for key, value in entry.value.items():
+        if value is None or value == "":  # an empty run_on must not send the command to this machine
+            raise entry[key].invalid("has no value", _EXAMPLE)
+    command = _command(entry["command"])
     program = re.sub(r"[^A-Za-z0-9._-]", "", os.path.basename(command[0]))[:40]
-    name = entry.get("name", f"{number}-{program}")
-    if not isinstance(name, str) or not _NAME.fullmatch(name):
-        raise UsageError(f"{name!r} is not a valid name", hint="use up to 63 letters, digits and -_.")
-    run_on = _one_of(entry.get("run_on", LOCAL), (LOCAL, CONTROL_PLANE, *roles), "run_on")
+    name = entry["name"].name() or f"{number}-{program}"
+    if not _NAME.fullmatch(name):
+        raise entry["name"].invalid(f"{name[:80]!r} is not a valid name", "use up to 63 letters, digits and -_.")
+    run_on = entry["run_on"].choice((LOCAL, CONTROL_PLANE, *roles), LOCAL)
     if run_on == CONTROL_PLANE and not any(CONTROL_PLANE in host_roles for host_roles in roles.values()):
-        raise UsageError("no host has the role control-plane", hint="add the role to a host, or name a host in run_on")
-    cluster = _one_of(entry.get("cluster", main), (main, *others), "cluster")
+        raise entry["run_on"].invalid("no host has the role control-plane", "add the role to a host, or name a host")
+    cluster = entry["cluster"].choice((main, *others), main)
     return Hook(
         name=name,
         command=command,
         run_on=run_on,
-        seconds=_seconds(entry.get("timeout", DEFAULT_SECONDS)),
+        seconds=_seconds(entry["timeout"]),
         cluster="" if cluster == main else cluster,
     )
 
 
-def _one_of(value: object, known: Sequence[str], what: str) -> str:
-    if str(value) in known:
-        return str(value)
-    near = difflib.get_close_matches(str(value), known, n=1)
-    hint = (f"did you mean {near[0]!r}? " if near else "") + f"known: {', '.join(known)}"
-    raise UsageError(f"unknown {what} {value!r}", hint=hint)
+def _command(command: Field) -> tuple[str, ...]:
+    hint = "no shell reads it: write [kubectl, get, nodes], or [sh, -c, 'A && B']"
+    words = tuple(word.argument() for word in command.entries(hint))
+    if not words or not words[0]:
+        raise command.invalid("must be a list of a program and its arguments", hint)
+    return words
 
 
-def _command(words: object) -> tuple[str, ...]:
-    if not isinstance(words, list) or not words or words[0] == "":
-        raise UsageError(
-            "command must be a list of a program and its arguments",
-            hint="no shell reads it: write [kubectl, get, nodes], or [sh, -c, 'A && B']",
-        )
-    for number, word in enumerate(words, 1):
-        if not isinstance(word, str):
-            raise UsageError(f"word {number} of the command is not a string", hint="put it in quotes")
-        if re.search("[\0\ud800-\udfff]", word):
-            raise UsageError(f"word {number} of the command has a character that no program can receive")
-    return tuple(words)
-
-
-def _seconds(value: object) -> int:
-    match = _DURATION.fullmatch(str(value))
-    seconds = int(match[1]) * _UNIT_SECONDS[match[2]] if match else 0
+def _seconds(timeout: Field) -> int:
+    if timeout.unset:
+        return DEFAULT_SECONDS
+    if match := _DURATION.fullmatch(timeout.text()):
+        seconds = int(match[1]) * _UNIT_SECONDS[match[2]]
+    else:
+        seconds = timeout.integer() if isinstance(timeout.value, Unquoted) else 0
     if not 0 < seconds <= MAX_SECONDS:
-        raise UsageError(f"timeout {value!r} is not a duration from 1s to 1h", hint="use 90s, 10m or 1h")
+        raise timeout.invalid(f"{timeout.text()[:80]!r} is not a duration from 1s to 1h", "use 90s, 10m or 1h")
     return seconds

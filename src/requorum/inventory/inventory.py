@@ -18,25 +18,25 @@ configuration. Paths are relative to the file's folder.
 """
 
 import datetime
-import difflib
+import os
+import re
 from collections.abc import Collection, Mapping
 from dataclasses import dataclass, field, replace
 from pathlib import Path
-from typing import Any
 
-from ruamel.yaml.error import MarkedYAMLError, YAMLError
-
-from requorum import plain_yaml
+from requorum import input_files
 from requorum.deployments.values import NAMED, Named
 from requorum.errors import UsageError
-from requorum.hosts import files
 from requorum.hosts.address import HERE, Address
 from requorum.hosts.location import location
-from requorum.inventory import hooks
+from requorum.inventory import hooks, limits, own_yaml
+from requorum.inventory.fields import Field, Invalid, WrongType
+from requorum.inventory.yaml_tree import Node
 
 SCHEMA = "requorum/Inventory/v1"
 WORKER = "worker"
 ROLES = ("etcd", "control-plane", WORKER)
+_ACCEPTED_EXAMPLE = "write each entry as NAME: {date: 2026-12-01, reason: WHY}"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -124,151 +124,124 @@ def neighbours(inventory: Inventory) -> dict[str, Inventory]:
 
 
 def load(path: Path) -> Inventory:
-    """Read an inventory file; raises UsageError that names the line or the key at fault."""
+    """Read an inventory file; raises UsageError that names the line and the key."""
+    with input_files.parsing(path):
+        return from_tree(own_yaml.parse(input_files.decode(input_files.read(path))), path)
+
+
+def from_tree(tree: Node | None, path: Path) -> Inventory:
+    """Validate the parsed content of ``path``; raises UsageError that names the line and the key."""
+
+    def located(err: Invalid) -> str:
+        return f"{path}, line {own_yaml.line_of(tree, err.keys)}: {err}"
+
     try:
-        data = plain_yaml.load(files.read_file(path).decode())
-    except OSError as err:
-        raise UsageError(f"{path}: {err.strerror}", hint="name the inventory with -i FILE") from err
-    except MarkedYAMLError as err:
-        mark = err.problem_mark
-        where = f", line {mark.line + 1}" if mark else ""
-        raise UsageError(f"{path}{where}: not YAML: {err.problem}") from err
-    except (YAMLError, ValueError, RecursionError) as err:
-        raise UsageError(f"{path}: not YAML: {' '.join(str(err).split())}") from err
-    return _Reader(path.resolve()).inventory(data)
-
-
-def choices(typed: object, known: Collection[str]) -> str:
-    """The hint for a word that is none of those known."""
-    near = difflib.get_close_matches(str(typed), known, n=1)
-    return (f"did you mean {near[0]!r}? " if near else "") + f"known: {', '.join(known)}"
-
-
-def accepted_in(path: Path, data: object) -> tuple[tuple[Accepted, ...], tuple[str, ...]]:
-    """The warnings that an inventory accepts; or none, and a note that says what is wrong: this must not hold up a recovery."""
+        with input_files.parsing(path):
+            top = Field(own_yaml.value_of(tree))
+            inventory = _inventory(top, path.resolve())
+    except Invalid as err:
+        raise UsageError(located(err), hint=err.hint) from err
     try:
-        return _Reader(path).accepted(data or {}), ()
-    except UsageError as err:
-        return (), (f"no warning is accepted: {err.message}; {err.hint}",)
+        return replace(inventory, accepted=accepted_in(top["accepted"]))
+    except WrongType as err:
+        raise UsageError(located(err), hint=_ACCEPTED_EXAMPLE) from err
+    except Invalid as err:
+        return replace(inventory, notes=(none_accepted(located(err)),))
 
 
-class _Reader:
-    def __init__(self, path: Path) -> None:
-        self.path = path
-
-    def fail(self, what: str, hint: str = "") -> UsageError:
-        return UsageError(f"{self.path}: {what}", hint=hint)
-
-    def mapping(self, data: Any, where: str, allowed: tuple[str, ...]) -> dict[str, Any]:
-        if not isinstance(data, dict):
-            raise self.fail(f"{where} must be a mapping")
-        for key in data:
-            if key not in allowed:
-                raise self.fail(f"{where} has an unknown key {key!r}", hint=choices(key, allowed))
-        return data
-
-    def below(self, value: Any, where: str) -> Path:
-        if not isinstance(value, str) or not value or "\0" in value:
-            raise self.fail(f"{where} must be a path")
-        return self.path.parent / Path(value).expanduser()
-
-    def snapshot(self, value: Any, hosts: dict[Any, Any]) -> str:
-        """A file beside the inventory, or ``HOST:PATH``."""
-        place = location(str(value), {str(host) for host in hosts})
-        return str(place) if place.host and place.whole else str(self.below(value, "snapshots"))
-
-    def inventory(self, data: Any) -> Inventory:
-        top = self.mapping(
-            data, "the file", ("schema", "cluster", "clusters", "tools", "snapshots", "hosts", "accepted", hooks.KEY)
-        )
-        if "schema" not in top:
-            raise self.fail(f"it does not say what it is: begin it with the line 'schema: {SCHEMA}'")
-        if top["schema"] != SCHEMA:
-            raise self.fail(f"its schema is {top['schema']!r}, not {SCHEMA!r}")
-        hosts = top.get("hosts")
-        if not isinstance(hosts, dict) or not hosts:
-            raise self.fail("hosts must be a mapping of host names, and not empty")
-        snapshots = top.get("snapshots") or []
-        if not isinstance(snapshots, list):
-            raise self.fail("snapshots must be a list of paths")
-        cluster = str(top.get("cluster") or self.path.parent.name)
-        others = top.get("clusters") or {}
-        if not isinstance(others, dict):
-            raise self.fail("clusters must be a mapping of names")
-        for name in (cluster, *map(str, others)):
-            if not name.replace("-", "").replace("_", "").replace(".", "").isalnum():
-                raise self.fail(f"the cluster's name {name!r} has characters other than letters, digits and -_.")
-        accepted, notes = accepted_in(self.path, top.get("accepted"))
-        every = [self.host(str(name), body) for name, body in hosts.items()]
-        roles = {host.name: host.roles for host in every}
-        return Inventory(
-            path=self.path,
-            cluster=cluster,
-            hosts=tuple(host for host in every if host.roles != (WORKER,)),
-            workers=tuple(host for host in every if host.roles == (WORKER,)),
-            tools=self.below(top["tools"], "tools") if top.get("tools") else None,
-            snapshots=tuple(self.snapshot(entry, hosts) for entry in snapshots),
-            others={str(name): self.etcd(body or {}, f"cluster {name}") for name, body in others.items()},
-            accepted=accepted,
-            notes=notes,
-            after_recovery=hooks.parse(top.get(hooks.KEY), self.path, hooks.KEY, roles, cluster, [*map(str, others)]),
-        )
-
-    def accepted(self, data: object) -> tuple[Accepted, ...]:
-        example = "write it as NAME: {date: 2026-12-01, reason: WHY}"
-        if not isinstance(data, dict) or not all(isinstance(body, dict) for body in data.values()):
-            raise self.fail("accepted must map the names of warnings to a date and a reason", hint=example)
-        found = []
-        for name, body in data.items():
-            said = self.mapping(body, f"accepted: {name}", ("date", "reason"))
-            try:
-                date = datetime.date.fromisoformat(str(said.get("date")))
-            except ValueError as err:
-                raise self.fail(f"accepted: {name} needs a date", hint=example) from err
-            if not said.get("reason"):
-                raise self.fail(f"accepted: {name} needs a reason", hint=example)
-            found.append(Accepted(name=str(name), date=str(date), reason=str(said["reason"])))
-        return tuple(found)
-
-    def host(self, name: str, body: Any) -> Host:
-        where = f"host {name}"
-        known = ("roles", "etcd", "address", "user", "port", "key", "ssh_args", "python", "local")
-        data = self.mapping(body or {}, where, known)
-        roles = data.get("roles") or ["etcd"]
-        if not isinstance(roles, list) or any(role not in ROLES for role in roles):
-            odd = next(role for role in roles if role not in ROLES) if isinstance(roles, list) else ""
-            raise self.fail(f"{where}: roles must be a list out of {', '.join(ROLES)}", hint=choices(odd, ROLES))
-        etcd = self.etcd(data.get("etcd") or {}, where)
-        remote = any(data.get(key) for key in ("address", "user", "port", "key", "ssh_args"))
-        address = self.address(name, data, where) if etcd.supervised or remote else HERE
-        return Host(name=name, roles=tuple(roles), etcd=etcd, address=address)
-
-    def etcd(self, body: Any, where: str) -> Named:
-        kind = str(body.get("deployment", "systemd")) if isinstance(body, dict) else ""
-        named = NAMED.get(kind)
-        data = self.mapping(body, f"{where}: etcd", ("deployment", *(named.keys if named else body)))
-        if named is None:
-            raise self.fail(f"{where}: deployment {kind!r} is not known", hint=choices(kind, NAMED))
+def accepted_in(accepted: Field) -> tuple[Accepted, ...]:
+    """Return the warnings that an inventory accepts; raises Invalid."""
+    found = []
+    for name, entry in accepted.named().items():
+        written, reason = entry["date"].text(), entry["reason"].text()
+        entry.allow("date", "reason")
         try:
-            return named.read(data, self.path.parent)
+            date = datetime.date.fromisoformat(written)
         except ValueError as err:
-            raise self.fail(f"{where}: {err}") from err
+            raise entry["date"].invalid("needs a date in the form YYYY-MM-DD") from err
+        if not reason:
+            raise entry.invalid("needs a reason")
+        found.append(Accepted(name=name, date=str(date), reason=reason))
+    return tuple(found)
 
-    def address(self, name: str, data: dict[str, Any], where: str) -> Address:
-        port, words = data.get("port") or 0, data.get("ssh_args") or []
-        if not isinstance(port, int) or not 0 <= port < 65536:
-            raise self.fail(f"{where}: port must be a number")
-        if not isinstance(words, list) or any(not isinstance(word, str) for word in words):
-            raise self.fail(f"{where}: ssh_args must be a list of words")
-        host = str(data.get("address") or name)
-        if host.startswith("-"):
-            raise self.fail(f"{where}: {host!r} is no address")
-        return Address(
-            host=host,
-            local=bool(data.get("local", False)),
-            user=str(data.get("user") or ""),
-            port=port,
-            key=str(data.get("key") or ""),
-            ssh_args=tuple(words),
-            python=str(data.get("python") or ""),
-        )
+
+def none_accepted(problem: str) -> str:
+    """Return the note for a mistake in the accepted warnings that need not block a recovery."""
+    return f"no warning is accepted: {problem}; {_ACCEPTED_EXAMPLE}"
+
+
+def _inventory(top: Field, path: Path) -> Inventory:
+    top.allow("schema", "cluster", "clusters", "tools", "snapshots", "hosts", "accepted", hooks.KEY)
+    if top["schema"].unset:
+        raise top.invalid(f"missing schema: add 'schema: {SCHEMA}' as the first line")
+    top["schema"].choice([SCHEMA])
+    entries, directory = top["hosts"].named(), path.parent
+    if not entries:
+        raise top["hosts"].invalid("must name at least one host")
+    limits.HOSTS.check(len(entries))
+    cluster, others = top["cluster"].text() or directory.name, top["clusters"].named()
+    for name, entry in [(cluster, top["cluster"]), *others.items()]:
+        if not re.sub("[-_.]", "", name).isalnum():
+            raise entry.invalid(f"the cluster's name {name[:80]!r} has characters other than letters, digits and -_.")
+    hosts = [_host(name, entry, directory) for name, entry in entries.items()]
+    roles = {host.name: host.roles for host in hosts}
+    return Inventory(
+        path=path,
+        cluster=cluster,
+        hosts=tuple(host for host in hosts if host.roles != (WORKER,)),
+        workers=tuple(host for host in hosts if host.roles == (WORKER,)),
+        tools=None if top["tools"].unset else _path(top["tools"], directory),
+        snapshots=tuple(_snapshot(entry, roles, directory) for entry in top["snapshots"].entries()),
+        others={name: _deployment(entry, directory) for name, entry in others.items()},
+        after_recovery=hooks.parse(top[hooks.KEY], path, roles, cluster, others),
+    )
+
+
+def _path(entry: Field, directory: Path) -> Path:
+    if entry.unset:
+        raise entry.wrong_type("a path")
+    return directory / os.path.expanduser(entry.name())
+
+
+def _snapshot(entry: Field, hosts: Collection[str], directory: Path) -> str:
+    """Return a local path, or ``HOST:PATH``."""
+    place = location(entry.name(), hosts)
+    return str(place if place.host and place.whole else _path(entry, directory))
+
+
+def _host(name: str, entry: Field, directory: Path) -> Host:
+    entry.allow("roles", "etcd", "address", "user", "port", "key", "ssh_args", "python", "local")
+    roles = tuple(dict.fromkeys(role.choice(ROLES) for role in entry["roles"].entries())) or ("etcd",)
+    etcd, address = _deployment(entry["etcd"], directory), _address(name, entry)
+    over_ssh = any((entry["address"].value, address.user, address.port, address.key, address.ssh_args))
+    if not etcd.supervised and not over_ssh and (address.local or entry["local"].unset):
+        address = HERE
+    elif address.host.startswith("-"):
+        raise entry["address"].invalid(f"{address.host!r} is not an address")
+    return Host(name=name, roles=roles, etcd=etcd, address=address)
+
+
+def _deployment(entry: Field, directory: Path) -> Named:
+    named = NAMED[entry["deployment"].choice(NAMED, "systemd")]
+    entry.allow("deployment", *named.keys)
+    try:
+        return named.read({key: entry[key].name() for key in named.keys}, directory)
+    except ValueError as err:
+        raise entry[named.keys[0]].invalid(str(err)) from err  # only the first key has further rules
+    except RuntimeError as err:
+        raise entry.invalid("a path starts with ~ and the name of an unknown user") from err
+
+
+def _address(name: str, entry: Field) -> Address:
+    port = entry["port"].integer()
+    if not 0 <= port < 1 << 16:
+        raise entry["port"].invalid("must be from 1 to 65535")
+    return Address(
+        host=entry["address"].name() or name,
+        local=entry["local"].boolean(),
+        user=entry["user"].name(),
+        port=port,
+        key=entry["key"].name(),
+        ssh_args=tuple(word.argument() for word in entry["ssh_args"].entries()),
+        python=entry["python"].name(),
+    )

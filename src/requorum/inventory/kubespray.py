@@ -1,12 +1,13 @@
 """What a Kubespray inventory says of the hosts of etcd and of the control plane: how to reach them, how etcd runs there."""
 
+import functools
 import re
 import shlex
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field, replace
 from typing import TypeVar
 
-from requorum.inventory.ansible.templates import resolve
+from requorum.inventory.ansible.templates import evaluate, resolve
 from requorum.inventory.ansible.values import AnsibleHost, AnsibleInventory, Vaulted
 from requorum.inventory.inventory import WORKER
 
@@ -18,8 +19,19 @@ ROLE_OF_GROUP = {
     "kube-master": CONTROL_PLANE,
     "kube_master": CONTROL_PLANE,
 }
-WORKERS = ("kube_node", "kube-node")
-SECRETS = re.compile(r"ansible_(?:(?:ssh_|become_|sudo_|su_)?pass(?:word)?|(?:ssh_)?private_key(?:_passphrase)?)")
+WORKERS = ("kube_node", "kube-node", "calico_rr", "calico-rr")
+DERIVED_GROUPS = {
+    "kube_control_plane": ("kube-master",),
+    "kube_node": ("kube-node",),
+    "calico_rr": ("calico-rr",),
+    "no_floating": ("no-floating",),
+    "k8s_cluster": ("k8s-cluster", "kube_control_plane", "kube-master", *WORKERS),
+}
+"""Kubespray fills these groups at run time (roles/dynamic_groups), so their variables apply to the hosts too."""
+SECRETS = {
+    *(f"ansible_{use}{word}" for use in ("", "ssh_", "become_", "sudo_", "su_") for word in ("pass", "password")),
+    *(f"ansible_{use}{word}" for use in ("", "ssh_") for word in ("private_key", "private_key_passphrase")),
+}
 SSH_ARGUMENTS = ("ansible_ssh_args", "ansible_ssh_common_args", "ansible_ssh_extra_args")
 BASTION = "bastion"
 OWN_WAY = re.compile(r"-[JF]|(-o)?\s*(?i:Proxy(Jump|Command))\b")
@@ -122,7 +134,25 @@ class _Asked:
             return otherwise
 
     def true(self, name: str) -> bool:
-        return self.text(name).lower() in TRUE
+        """Return a boolean that Ansible converts from words such as ``yes``."""
+        return self.text(name).strip().lower() in TRUE
+
+    def condition(self, name: str) -> bool:
+        """Return a variable that Kubespray tests without ``| bool``, so that even the string "false" is true.
+
+        The variable passes through a template, where Ansible before 2.19 converts only "True" and "False".
+        """
+        written = self.host.variables.get(name)
+        value = evaluate(written, self.host)
+        if value is None and written is not None:
+            self.notes.append(f"{name} is encrypted or a complex template; requorum assumes that it is false")
+        if not value or value == "False":
+            return False
+        if isinstance(value, str) and value.lower() not in TRUE:
+            self.notes.append(
+                f"{name} is the string {value[:80]!r}, which Kubespray treats as true; write False to turn it off"
+            )
+        return True
 
 
 def _host(host: AnsibleHost, roles: tuple[str, ...], ways: Mapping[str, str]) -> KubesprayHost:
@@ -137,7 +167,7 @@ def _host(host: AnsibleHost, roles: tuple[str, ...], ways: Mapping[str, str]) ->
         address=asked.text("ansible_host", "ansible_ssh_host") or host.name,
         port=asked.read(_port, 0, "ansible_port", "ansible_ssh_port"),
         user=asked.text("ansible_user", "ansible_ssh_user"),
-        connection=asked.text("ansible_connection") or "ssh",
+        connection=re.sub(r"^ansible\.(builtin|legacy)\.", "", asked.text("ansible_connection")) or "ssh",
         become=asked.true("ansible_become"),
         become_method=asked.text("ansible_become_method"),
         become_user=asked.text("ansible_become_user"),
@@ -147,20 +177,21 @@ def _host(host: AnsibleHost, roles: tuple[str, ...], ways: Mapping[str, str]) ->
         etcd_deployment_type=asked.text("etcd_deployment_type") or ("kubeadm" if kubeadm else ""),
         etcd_data_dir=asked.text("etcd_data_dir"),
         etcd_config_dir=asked.text("etcd_config_dir"),
-        etcd_events_cluster_enabled=asked.true("etcd_events_cluster_enabled"),
+        etcd_events_cluster_enabled=asked.condition("etcd_events_cluster_enabled"),
         bin_dir=asked.text("bin_dir"),
         notes=(),
     )
-    secrets = [f"{name} is set; it is not used" for name in sorted(host.variables) if SECRETS.fullmatch(name)]
+    secrets = [f"{name} is set; it is not used" for name in sorted(host.variables.keys() & SECRETS)]
     return replace(made, notes=tuple(dict.fromkeys((*asked.notes, *secrets))))
 
 
+@functools.lru_cache(maxsize=64)
 def _words(text: str) -> tuple[str, ...]:
     return tuple(shlex.split(text))
 
 
 def _port(text: str) -> int:
-    port = int(text)
-    if not 0 < port < 1 << 16:
+    port = float(text)  # Ansible accepts 22.0
+    if not port.is_integer() or not 0 < port < 1 << 16:
         raise ValueError(text)
-    return port
+    return int(port)

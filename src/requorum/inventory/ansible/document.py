@@ -2,43 +2,23 @@
 
 import datetime
 import json
-import re
 from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any
 
-from ruamel.yaml import YAML
-from ruamel.yaml.composer import MaxDepthExceededError
-from ruamel.yaml.error import MarkedYAMLError, YAMLError
-from ruamel.yaml.nodes import MappingNode, Node, ScalarNode, SequenceNode
-from ruamel.yaml.resolver import VersionedResolver
-from ruamel.yaml.tag import Tag
+import yaml
 
-from requorum import plain_yaml
-from requorum.inventory.ansible.values import VAULTED, Malformed, OddKey
+from requorum import input_files
+from requorum.input_files import Malformed, OverLimit
+from requorum.inventory import yaml_tree
+from requorum.inventory.ansible.values import VAULTED, OddKey, Unsafe
+from requorum.inventory.yaml_tree import CORE, ListNode, MapNode, Node, ScalarNode
 
-MOST_CHARACTERS = 2 << 20
-_CORE = "tag:yaml.org,2002:"
-_BOOLS = {"yes": True, "no": False, "true": True, "false": False, "on": True, "off": False}
-_PLAIN = {
-    "bool": re.compile("|".join(f"{word}|{word.title()}|{word.upper()}" for word in _BOOLS)),
-    "null": re.compile(r"~|null|Null|NULL|"),
-    "merge": re.compile(r"<<"),
-    "int": re.compile(
-        r"[-+]?(?:0b[01_]+|0[0-7_]+|0|[1-9][0-9_]*|0x[0-9a-fA-F_]+|[1-9][0-9_]*(?::[0-5]?[0-9])+)",
-    ),
-    "float": re.compile(
-        r"[-+]?[0-9][0-9_]*\.[0-9_]*(?:[eE][-+][0-9]+)?|\.[0-9][0-9_]*(?:[eE][-+][0-9]+)?"
-        r"|[-+]?[0-9][0-9_]*(?::[0-5]?[0-9])+\.[0-9_]*|[-+]?\.(?:inf|Inf|INF)|\.(?:nan|NaN|NAN)",
-    ),
-    "timestamp": re.compile(
-        r"(\d{4})-(\d\d)-(\d\d)"
-        r"|(\d{4})-(\d\d?)-(\d\d?)(?:[Tt]|[ \t]+)(\d\d?):(\d\d):(\d\d)(?:\.(\d*))?"
-        r"(?:[ \t]*(Z|([-+])(\d\d?)(?::(\d\d))?))?",
-        re.ASCII,
-    ),
-}
-"""What a scalar without quotes is, in the order asked: the types of YAML 1.1 as PyYAML knows them."""
+_RESOLVER: Any = yaml.resolver.Resolver()
+_CONSTRUCTOR = yaml.constructor.SafeConstructor()
+_SCALAR_TYPES = ("null", "bool", "int", "float", "timestamp", "binary")
+_MAX_DIGITS = 4300
+"""Python's limit for decimal integers. It does not cover YAML's base 60, which also takes quadratic time."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -53,191 +33,124 @@ class Document:
         return self.lines.get(id(value), 0)
 
 
-class _Resolver(VersionedResolver):
-    def resolve(self, kind: Any, value: Any, implicit: Any) -> Any:
-        if kind is ScalarNode:
-            name = plain_type(value) if implicit[0] else "str"
-            return Tag(suffix=_CORE + name)
-        return Tag(suffix=_CORE + ("seq" if kind is SequenceNode else "map"))
+def decode(raw: bytes) -> str:
+    """Return a file's text as Ansible sees it, with invalid bytes escaped and any byte order mark kept; raises Malformed."""
+    if (encoding := input_files.encoding_of(raw)) != "UTF-8":
+        raise Malformed(f"Ansible does not read {encoding}; save the file as UTF-8", 1)
+    return raw.decode(errors="surrogateescape")
 
 
-def plain_type(text: str) -> str:
-    """The type of a scalar that stands without quotes and without a tag."""
-    return next((name for name, form in _PLAIN.items() if form.fullmatch(text)), "str")
+def explain_bom(text: str, err: Malformed) -> Malformed:
+    """Return ``err``, or a clearer error if a byte order mark broke the first line of ``text``."""
+    if err.line == 1 and text.startswith("\ufeff"):
+        return type(err)("Ansible does not accept a byte order mark (BOM) here; save the file as UTF-8 without one", 1)
+    return err
 
 
 def parse(raw: bytes) -> Document:
-    """A file's value; raises Malformed with the line. Keys are strings: those that were none are OddKey."""
+    """Parse JSON or else YAML; raises Malformed with the line. Keys that were not strings are OddKey."""
+    text = decode(raw)
+    input_files.decode(raw)  # unlike INI, these formats must be valid UTF-8
     try:
-        text = raw.decode()
-    except UnicodeDecodeError as err:
-        raise Malformed("not UTF-8", raw[: err.start].count(b"\n") + 1) from err
-    try:
-        return Document(value=json_value(text), lines={})
-    except (ValueError, RecursionError):
-        pass
-    if len(text) > MOST_CHARACTERS:
-        raise Malformed(f"larger than {MOST_CHARACTERS >> 20} MB, and no JSON: the parser would take minutes")
-    yaml = YAML(typ="safe", pure=True)
-    yaml.version = (1, 1)
-    yaml.max_depth = plain_yaml.MAX_DEPTH
-    yaml.Resolver = _Resolver
-    yaml.composer.warn_double_anchors = False
-    builder = _Builder()
-    try:
-        node = yaml.compose(text)
-        return Document(value=None if node is None else builder.value(node), lines=builder.lines)
-    except MaxDepthExceededError as err:
-        raise Malformed("nested too deeply") from err
-    except MarkedYAMLError as err:
-        mark = err.problem_mark or err.context_mark
-        raise Malformed(f"not YAML: {err.problem or err.context}", mark.line + 1 if mark else 0) from err
-    except Malformed:
+        value = json_value(text)
+    except OverLimit:
         raise
-    except (YAMLError, ValueError) as err:
-        raise Malformed(f"not YAML: {' '.join(str(err).split())[:200]}") from err
+    except ValueError:
+        builder, tree = _Builder(), yaml_tree.parse(text)
+        return Document(value=None if tree is None else builder.value(tree, unsafe=False), lines=builder.lines)
+    return Document(value=value, lines={})
+
+
+def json_value(text: str) -> Any:
+    """Parse JSON with Ansible's marks for encrypted and unsafe values; raises ValueError or OverLimit."""
+    try:
+        value = json.loads(text, object_hook=_unmarked)
     except RecursionError as err:
-        raise Malformed("nested too deeply") from err
-
-
-def json_value(text: str) -> object:
-    """A JSON text's value, with what Ansible marks in it as encrypted or unsafe; raises ValueError."""
-    return json.loads(text, object_hook=_unmarked)
+        raise OverLimit(input_files.TOO_DEEP) from err
+    input_files.check_depth(value)
+    return value
 
 
 def _unmarked(mapping: dict[str, object]) -> object:
     if "__ansible_vault" in mapping:
         return VAULTED
-    return mapping.get("__ansible_unsafe", mapping)
+    return Unsafe(mapping["__ansible_unsafe"]) if "__ansible_unsafe" in mapping else mapping
 
 
 class _Builder:
-    """Values out of nodes. A node that aliases share is built once, so no file is larger built than written."""
+    """Turn nodes into values. A collection that aliases share is built once."""
 
     def __init__(self) -> None:
         self.lines: dict[int, int] = {}
-        self._built: dict[int, object] = {}
-        self._open: set[int] = set()
+        self._built: dict[Node, object] = {}
 
-    def value(self, node: Node) -> object:
-        if id(node) in self._built:
-            return self._built[id(node)]
-        if id(node) in self._open:
-            raise Malformed("an alias refers to what it is in", _line(node))
-        self._open.add(id(node))
-        built = self._build(node, str(node.tag))
-        self._open.discard(id(node))
-        self._built[id(node)] = built
-        return built
-
-    def _build(self, node: Node, tag: str) -> object:
-        if tag in ("!vault", "!vault-encrypted"):
+    def value(self, node: Node, *, unsafe: bool) -> Any:
+        if node.tag in ("!vault", "!vault-encrypted"):
             return VAULTED
-        if tag == "!unsafe":
-            plain = isinstance(node, ScalarNode) and node.style in (None, "")
-            kind = "seq" if isinstance(node, SequenceNode) else "map" if isinstance(node, MappingNode) else "str"
-            tag = _CORE + (plain_type(node.value) if plain else kind)
-        name = tag.removeprefix(_CORE)
-        if isinstance(node, MappingNode) and name in ("map", "set"):
-            pairs = self._mapping(node)
-            self.lines[id(pairs)] = _line(node)
-            return list(pairs) if name == "set" else pairs
-        if isinstance(node, SequenceNode) and name in ("seq", "omap", "pairs"):
-            items = [self.value(item) for item in node.value]
-            if name == "seq":
-                return items
-            return [[key, value] for item in items if isinstance(item, dict) for key, value in item.items()]
+        unsafe = unsafe or node.tag == "!unsafe"
         if isinstance(node, ScalarNode):
-            return _scalar(node, name)
-        raise Malformed(f"the tag {tag!r} is not known here", _line(node))
+            return _scalar(node, unsafe=unsafe)
+        if node not in self._built:
+            self._built[node] = self._collection(node, unsafe=unsafe)
+        return self._built[node]
 
-    def _mapping(self, node: MappingNode) -> dict[str, object]:
-        merged: dict[str, object] = {}
-        own: dict[str, object] = {}
-        for key_node, value_node in node.value:
-            if str(key_node.tag) == _CORE + "merge":
-                self._merge(value_node, merged)
-            else:
-                own[self._key(key_node)] = self.value(value_node)
-        return {**merged, **own}
+    def _collection(self, node: ListNode | MapNode, *, unsafe: bool) -> object:
+        kind = node.tag.removeprefix(CORE)
+        if isinstance(node, MapNode) and kind in ("", "!unsafe", "map", "python/dict", "set"):
+            pairs = self._mapping(node, unsafe=unsafe)
+            self.lines[id(pairs)] = node.line
+            return list(pairs) if kind == "set" else pairs
+        if isinstance(node, ListNode) and kind in ("", "!unsafe", "seq", "omap", "pairs"):
+            items = [self.value(item, unsafe=unsafe) for item in node.items]
+            if kind in ("omap", "pairs"):
+                return [[key, value] for item in items if isinstance(item, dict) for key, value in item.items()]
+            return items
+        raise Malformed(f"the tag {node.tag!r} is not known here", node.line)
 
-    def _merge(self, node: Node, into: dict[str, object]) -> None:
-        for part in reversed(node.value) if isinstance(node, SequenceNode) else [node]:
-            value = self.value(part)
-            if not isinstance(value, dict):
-                raise Malformed("<< must refer to a mapping", _line(node))
-            into.update(value)
-
-    def _key(self, node: Node) -> str:
-        key = self.value(node)
-        if isinstance(key, str):
-            return key
-        if key is None or isinstance(key, bool | int | float):
-            return OddKey(json.dumps(key))
-        raise Malformed("a key must be a string or a number", _line(node))
-
-
-def _line(node: Node) -> int:
-    return int(node.start_mark.line) + 1
+    def _mapping(self, node: MapNode, *, unsafe: bool) -> dict[str, object]:
+        pairs: dict[str, object] = {}
+        for source in yaml_tree.merged(node):
+            included = self.value(source, unsafe=unsafe)
+            if not isinstance(included, dict):
+                raise Malformed("<< must refer to a mapping", node.line)
+            pairs.update(included)
+        for key, value in node.pairs:
+            if not yaml_tree.is_merge(key):
+                pairs[_key(key)] = self.value(value, unsafe=unsafe)
+        return pairs
 
 
-def _scalar(node: ScalarNode, name: str) -> object:
-    text = node.value
+def _key(node: Node) -> str:
+    if not isinstance(node, ScalarNode):
+        raise Malformed("a key must be a string or a number", node.line)
+    if _type(node) in ("str", "python/unicode", "value"):
+        return node.text
+    key = _scalar(node, unsafe=False)
+    return OddKey(key if isinstance(key, str) else json.dumps(key))
+
+
+def _type(node: ScalarNode) -> str:
+    """Return the name of a scalar's type. Under ``!unsafe``, Ansible ignores quotes."""
+    implicit = node.plain or node.tag == "!unsafe"
+    tag: str = _RESOLVER.resolve(yaml.ScalarNode, node.text, (True, False)) if implicit else node.tag
+    return tag.removeprefix(CORE) or "str"
+
+
+def _scalar(node: ScalarNode, *, unsafe: bool) -> object:
+    """Return a scalar's value, in the form that ``ansible-inventory`` prints."""
+    kind = _type(node)
+    if kind in ("str", "python/unicode"):
+        return Unsafe(node.text) if unsafe else node.text
+    if kind not in _SCALAR_TYPES:
+        problem = f"{node.text} must be in quotes" if node.plain else f"the tag {node.tag!r} is not known here"
+        raise Malformed(problem, node.line)
     try:
-        match name:
-            case "bool":
-                return _BOOLS[text.lower()]
-            case "null":
-                return None
-            case "int":
-                return _int(text.replace("_", ""))
-            case "float":
-                return _float(text.replace("_", "").lower())
-            case "timestamp":
-                return _timestamp(text)
-            case "str" | "merge" | "value":
-                return text
-    except (KeyError, ValueError, OverflowError) as err:
-        raise Malformed(f"{text[:80]!r} is no {name}", _line(node)) from err
-    raise Malformed(f"the tag {str(node.tag)!r} is not known here", _line(node))
-
-
-def _int(text: str) -> int:
-    sign = -1 if text.startswith("-") else 1
-    digits = text.lstrip("+-")
-    if ":" in digits:
-        return sign * int(_sixties(digits))
-    if digits.startswith(("0b", "0x")):
-        return sign * int(digits, 0)
-    return sign * int(digits, 8 if digits.startswith("0") and digits != "0" else 10)
-
-
-def _float(text: str) -> float:
-    sign = -1.0 if text.startswith("-") else 1.0
-    digits = text.lstrip("+-")
-    if digits in (".inf", ".nan"):
-        return sign * float(digits[1:])
-    return sign * (_sixties(digits) if ":" in digits else float(digits))
-
-
-def _sixties(digits: str) -> float:
-    """1:30 is 90: YAML 1.1 counts in sixties, and so do inventories that forget the quotes."""
-    total = 0.0
-    for part in digits.split(":"):
-        total = total * 60 + float(part)
-    return total
-
-
-def _timestamp(text: str) -> str:
-    match = _PLAIN["timestamp"].fullmatch(text)
-    if match is None:
-        raise ValueError(text)
-    if match[1]:
-        return datetime.date(int(match[1]), int(match[2]), int(match[3])).isoformat()
-    year, month, day, hour, minute, second = (int(match[part]) for part in range(4, 10))
-    micro = int((match[10] or "")[:6].ljust(6, "0"))
-    zone = None
-    if match[11]:
-        offset = datetime.timedelta(hours=int(match[13] or 0), minutes=int(match[14] or 0))
-        zone = datetime.timezone(-offset if match[12] == "-" else offset)
-    return datetime.datetime(year, month, day, hour, minute, second, micro, zone).isoformat()
+        if kind == "int" and len(node.text) > _MAX_DIGITS:
+            raise OverflowError
+        value = _CONSTRUCTOR.yaml_constructors[CORE + kind](_CONSTRUCTOR, yaml.ScalarNode(CORE + kind, node.text))
+        str(value)  # fails for an integer that is too long to print
+    except (yaml.YAMLError, LookupError, ValueError, OverflowError, AttributeError) as err:
+        raise Malformed(f"{node.text[:80]!r} is not a valid {kind}", node.line) from err
+    if isinstance(value, bytes):
+        return value.decode(errors="surrogateescape")
+    return value.isoformat() if isinstance(value, datetime.date) else value

@@ -6,10 +6,12 @@ whole, unless the operator set ``hash_behaviour = merge``.
 """
 
 import re
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 
-from requorum.inventory.ansible.values import Malformed, OddKey
+from requorum.input_files import MAX_DEPTH, TOO_DEEP, Malformed, OverLimit
+from requorum.inventory import limits
+from requorum.inventory.ansible.values import DerivedGroups, OddKey
 
 ALL, UNGROUPED = "all", "ungrouped"
 _ODD_IN_A_NAME = re.compile(r"^[\d\W]|[^\w]")
@@ -17,42 +19,43 @@ _ODD_IN_A_NAME = re.compile(r"^[\d\W]|[^\w]")
 
 @dataclass(slots=True)
 class _Group:
-    name: str
     priority: int = 1
-    hosts: dict[str, None] = field(default_factory=dict)
-    children: dict[str, None] = field(default_factory=dict)
+    depth: int = 0
+    parents: set[str] = field(default_factory=set)
+    children: list[str] = field(default_factory=list)
+    hosts: set[str] = field(default_factory=set)
     variables: dict[str, object] = field(default_factory=dict)
 
-    def copy(self) -> "_Group":
-        return _Group(self.name, self.priority, dict(self.hosts), dict(self.children), dict(self.variables))
 
-
-def combine(weak: Mapping[str, object], strong: Mapping[str, object], *, merge: bool) -> dict[str, object]:
-    """Two sets of variables as one. ``merge``: mappings are merged key by key, all the way down."""
-    result = {**weak, **strong}
-    for key in weak.keys() & strong.keys() if merge else ():
-        mine, other = weak[key], strong[key]
-        if isinstance(mine, dict) and isinstance(other, dict):
-            result[key] = combine(mine, other, merge=True)
+def combine(layers: Iterable[Mapping[str, object]], *, merge: bool) -> dict[str, object]:
+    """Combine sets of variables, weakest first. With ``merge``, nested mappings are combined instead of replaced."""
+    result: dict[str, object] = {}
+    for layer in layers:
+        _update(result, layer, merge=merge)
     return result
 
 
+def _update(variables: dict[str, object], stronger: Mapping[str, object], *, merge: bool) -> None:
+    nested = {}
+    for key in variables.keys() & stronger.keys() if merge else ():
+        old, new = variables[key], stronger[key]
+        if isinstance(old, dict) and isinstance(new, dict) and old is not new:
+            nested[key] = combine((old, new), merge=True)
+    variables.update(stronger)
+    variables.update(nested)
+
+
 class Groups:
-    """An inventory being read. A file that turns out to be malformed halfway is dropped whole: read it into a copy."""
+    """An inventory being read. The methods raise Malformed."""
 
     def __init__(self, *, merge: bool = False, safe_names: bool = False) -> None:
         self.merge = merge
         self.safe_names = safe_names
-        self.groups = {name: _Group(name) for name in (ALL, UNGROUPED)}
-        self.groups[ALL].children[UNGROUPED] = None
+        self.groups = {ALL: _Group(children=[UNGROUPED]), UNGROUPED: _Group(parents={ALL})}
         self.hosts: dict[str, dict[str, object]] = {}
-
-    def copy(self) -> "Groups":
-        """One that can be changed without changing this."""
-        twin = Groups(merge=self.merge, safe_names=self.safe_names)
-        twin.groups = {name: group.copy() for name, group in self.groups.items()}
-        twin.hosts = {name: dict(variables) for name, variables in self.hosts.items()}
-        return twin
+        self._groups_of: dict[str, list[str]] = {}
+        self._memberships = limits.Budget(limits.MEMBERSHIPS)
+        self._assignments = limits.Budget(limits.VARIABLES)
 
     def safe(self, group: str) -> str:
         """A group's name as Ansible writes it under the operator's ``force_valid_group_names``."""
@@ -64,93 +67,103 @@ class Groups:
             raise Malformed(f"a group's name must be a string, not {_short(name)}")
         if name not in self.groups:
             name = self.safe(name)
-            self.groups.setdefault(name, _Group(name))
+            self.groups.setdefault(name, _Group())
         return name
 
-    def add_host(self, name: object, group: str, port: int = 0) -> str:
-        """Put a host in a group. The port counts only where the host is named first, as in Ansible."""
-        if not isinstance(name, str) or isinstance(name, OddKey) or not name:
-            raise Malformed(f"a host's name must be a string, not {_short(name)}")
-        if name not in self.hosts:
+    def add_hosts(self, names: Sequence[str], group: str, port: int, variables: Mapping[str, object]) -> None:
+        """Put hosts in a group and set their variables. As in Ansible, ``port`` counts only for a new host."""
+        if "" in names:
+            raise Malformed("a host's name cannot be empty")
+        self._memberships.spend(len(names))
+        self._assignments.spend(len(names) * len(variables))
+        new = [name for name in names if name not in self.hosts]
+        limits.HOSTS.check(len(self.hosts) + len(new))
+        for name in new:
             self.hosts[name] = {"ansible_port": port} if port else {}
-        self.groups[group].hosts[name] = None
-        return name
+        self.groups[group].hosts.update(names)
+        for name in names if variables else ():
+            if name in self.groups:  # Ansible gives the variables to the group of the same name
+                for key, value in variables.items():
+                    self.set_variable(name, key, value)
+            else:
+                _update(self.hosts[name], variables, merge=self.merge)
 
     def add_child(self, group: str, child: str) -> None:
         """Put a group, or failing that a host, below a group."""
-        if child in self.groups:
-            if child == group or group in self._below(child):
+        if child not in self.groups:
+            if child not in self.hosts:
+                raise Malformed(f"{child!r} below {group!r} is neither a group nor a host")
+            self.groups[group].hosts.add(child)
+        elif group not in self.groups[child].parents:
+            if child in self._lineage(group, self._memberships):
                 raise Malformed(f"the group {child!r} as a child of {group!r} would be a loop")
-            self.groups[group].children[child] = None
-        elif child in self.hosts:
-            self.groups[group].hosts[child] = None
-        else:
-            raise Malformed(f"{child!r} below {group!r} is neither a group nor a host")
+            self.groups[group].children.append(child)
+            self.groups[child].parents.add(group)
 
-    def set_variable(self, name: str, key: str, value: object) -> None:
-        """Set a variable of a group or a host; where both have the name, of the group, as Ansible does."""
-        if name in self.groups and key == "ansible_group_priority":
-            try:
-                self.groups[name].priority = int(value)  # type: ignore[call-overload]
-            except (TypeError, ValueError, OverflowError) as err:
-                raise Malformed(f"ansible_group_priority of {name!r} must be a number, not {_short(value)}") from err
+    def set_variable(self, group: str, key: str, value: object) -> None:
+        """Set a variable of a group."""
+        if key != "ansible_group_priority":
+            _update(self.groups[group].variables, {key: value}, merge=self.merge)
             return
-        into = self.groups[name].variables if name in self.groups else self.hosts[name]
-        into.update(combine(into, {key: value}, merge=True) if self.merge else {key: value})
+        try:
+            self.groups[group].priority = int(value)  # type: ignore[call-overload]
+        except (TypeError, ValueError, OverflowError) as err:
+            raise Malformed(f"ansible_group_priority of {group!r} must be a number, not {_short(value)}") from err
 
-    def settle(self) -> None:
-        """After the last file: groups without a parent belong below ``all``, hosts without a group in ``ungrouped``."""
-        above = self._parents()
-        for name in self.groups:
-            if name != ALL and not above[name]:
+    def settle(self, derived: DerivedGroups | None = None) -> None:
+        """Finish the inventory: put top-level groups below ``all``, and fill ``ungrouped`` and the derived groups."""
+        targets = [(self.groups[self.add_group(name)], set(sources)) for name, sources in (derived or {}).items()]
+        for name, group in self.groups.items():
+            if name != ALL and not group.parents:
                 self.add_child(ALL, name)
-        for host in self.hosts:
-            others = set(self.groups_of(host)) - {UNGROUPED}
-            if host in self.groups[UNGROUPED].hosts:
-                if others:
-                    del self.groups[UNGROUPED].hosts[host]
-            elif not others:
-                self.groups[UNGROUPED].hosts[host] = None
+        self.index()
+        for group, sources in targets:
+            group.hosts.update(host for host, names in self._groups_of.items() if not sources.isdisjoint(names))
+        self.groups[UNGROUPED].hosts = {host for host in self.hosts if self.groups_of(host) in ([], [UNGROUPED])}
+        self.index()
+
+    def index(self) -> None:
+        """Compute the groups of all hosts for :meth:`groups_of`, in time proportional to the result."""
+        self._set_depths()
+        steps, memberships = limits.Budget(limits.MEMBERSHIPS), limits.Budget(limits.MEMBERSHIPS)
+        members: dict[str, set[str]] = {}
+        for name, group in self.groups.items():
+            for ancestor in self._lineage(name, steps) - {ALL} if group.hosts else ():
+                memberships.spend(len(group.hosts))
+                members.setdefault(ancestor, set()).update(group.hosts)
+        self._groups_of = {host: [] for host in self.hosts}
+        for name in sorted(members, key=lambda name: (self.groups[name].depth, self.groups[name].priority, name)):
+            for host in members[name]:
+                self._groups_of[host].append(name)
 
     def groups_of(self, host: str) -> list[str]:
-        """The groups that a host is in, direct and inherited, without ``all``; weakest variables first."""
-        above = self._parents()
-        names: set[str] = set()
-        new = {name for name, group in self.groups.items() if host in group.hosts}
-        while new:
-            names |= new
-            new = {parent for name in new for parent in above[name]} - names
-        depths = self._depths(above)
-        return sorted(names - {ALL}, key=lambda name: (depths[name], self.groups[name].priority, name))
+        """Return a host's direct and inherited groups without ``all``, weakest variables first."""
+        return self._groups_of.get(host, [])
 
-    def _parents(self) -> dict[str, list[str]]:
-        above: dict[str, list[str]] = {name: [] for name in self.groups}
-        for name, group in self.groups.items():
-            for child in group.children:
-                above[child].append(name)
-        return above
+    def _set_depths(self) -> None:
+        """Set each group's depth to its longest path from a root. add_child has refused any loop."""
+        waiting = {name: len(group.parents) for name, group in self.groups.items()}
+        ready = [group for group in self.groups.values() if not group.parents]
+        for group in ready:
+            if group.depth > MAX_DEPTH:
+                raise OverLimit(f"groups are {TOO_DEEP}")
+            for name in group.children:
+                waiting[name] -= 1
+                if not waiting[name]:
+                    self.groups[name].depth = group.depth + 1
+                    ready.append(self.groups[name])
 
-    def _depths(self, above: Mapping[str, list[str]]) -> dict[str, int]:
-        """How long the longest way from a root to each group is. There are no loops: add_child refuses them."""
-        depths = dict.fromkeys(self.groups, 0)
-        waiting = {name: len(parents) for name, parents in above.items()}
-        ready = [name for name, count in waiting.items() if not count]
-        for name in ready:
-            for child in self.groups[name].children:
-                depths[child] = max(depths[child], depths[name] + 1)
-                waiting[child] -= 1
-                if not waiting[child]:
-                    ready.append(child)
-        return depths
-
-    def _below(self, name: str) -> set[str]:
-        found: set[str] = set()
-        new = [name]
-        while new:
-            fresh = [child for one in new for child in self.groups[one].children if child not in found]
-            found.update(fresh)
-            new = fresh
-        return found
+    def _lineage(self, group: str, budget: limits.Budget) -> set[str]:
+        """Return a group and its ancestors."""
+        found, level = {group}, {group}
+        for _ in range(MAX_DEPTH + 1):
+            parents = [parent for name in level for parent in self.groups[name].parents]
+            budget.spend(len(parents))
+            level = set(parents) - found
+            if not level:
+                return found
+            found |= level
+        raise OverLimit(f"groups are {TOO_DEEP}")
 
 
 def _short(value: object) -> str:

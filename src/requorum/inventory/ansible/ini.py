@@ -9,39 +9,33 @@ import re
 import shlex
 import warnings
 
-from requorum.inventory.ansible import patterns
+from requorum import input_files
+from requorum.input_files import Malformed, OverLimit
+from requorum.inventory import limits
+from requorum.inventory.ansible import document, patterns
 from requorum.inventory.ansible.groups import UNGROUPED, Groups
-from requorum.inventory.ansible.values import Malformed, OddKey
+from requorum.inventory.ansible.values import OddKey
 
 _SECTION = re.compile(r"\[([^:\]\s]+)(?::(\w+))?\]\s*(?:#.*)?")
 _CHILD = re.compile(r"([^:\]\s]+)\s*(?:#.*)?")
 _COMMENTS = (";", "#")
+_SHELL_SYNTAX = re.compile(r"""["'\\#]""")
+_WORD = re.compile(r"[^ \t]+")
+_NO_LITERAL = re.compile(r"[a-z/~][\w./-]*|[0-9]+(?:\.[0-9]+){3}")
+"""Most values are names, paths or addresses, which need not go through Python's parser."""
 
 
 def read(raw: bytes, groups: Groups) -> None:
     """Add what a file says to an inventory; raises Malformed with the line."""
-    reader = _Reader(groups)
-    for number, text in enumerate(_lines(raw), start=1):
-        line = text.strip()
+    reader, text = _Reader(groups), document.decode(raw)
+    for number, line in enumerate(map(str.strip, text.splitlines()), start=1):
         if line and not line.startswith(_COMMENTS):
             try:
+                limits.INI_LINE.check(len(line))
                 reader.line(line, number)
             except Malformed as err:
-                raise Malformed(err.what, number) from err
+                raise document.explain_bom(text, type(err)(err.what, number)) from err
     reader.end()
-
-
-def _lines(raw: bytes) -> list[str]:
-    try:
-        return raw.decode().splitlines()
-    except UnicodeDecodeError:
-        lines = []
-        for number, line in enumerate(raw.splitlines(), start=1):
-            try:
-                lines.append("" if line[:1] in (b";", b"#") else line.decode())
-            except UnicodeDecodeError as err:
-                raise Malformed("not UTF-8", number) from err
-        return lines
 
 
 class _Reader:
@@ -78,12 +72,14 @@ class _Reader:
         if kind != "vars":
             self.declared(group)
 
-    def declared(self, group: str) -> None:
+    def declared(self, group: str, depth: int = 0) -> None:
+        if depth > input_files.MAX_DEPTH:
+            raise OverLimit(f"groups are {input_files.TOO_DEEP}")
         _, parents = self.awaited.pop(group, (0, []))
         for parent in parents:
             self.groups.add_child(parent, group)
             if self.awaited.get(parent, (0, []))[1]:
-                self.declared(parent)
+                self.declared(parent, depth + 1)
 
     def child(self, line: str, number: int) -> None:
         match = _CHILD.fullmatch(line)
@@ -96,7 +92,7 @@ class _Reader:
 
     def hosts(self, line: str) -> None:
         try:
-            words = shlex.split(line, comments=True)
+            words = shlex.split(line, comments=True) if _SHELL_SYNTAX.search(line) else _WORD.findall(line)
         except ValueError as err:
             raise Malformed(f"{line[:80]!r}: {str(err).lower()}") from err
         if not words:
@@ -104,7 +100,7 @@ class _Reader:
         names, port = patterns.expand(words[0])
         if not port and words[0].strip().endswith(":"):
             raise Malformed(f"the host pattern {words[0][:80]!r} ends in a colon, and no port follows")
-        if "---" in (name.strip() for name in names):
+        if "---" in map(str.strip, names):
             raise Malformed("'---' begins a YAML file, not a host")
         variables: dict[str, object] = {}
         for word in words[1:]:
@@ -112,10 +108,7 @@ class _Reader:
             if not equals:
                 raise Malformed(f"expected variable=value behind a host's name, got {word[:80]!r}")
             variables[key] = literal(value)
-        for name in names:
-            self.groups.add_host(name, self.group, port)
-            for key, value_ in variables.items():
-                self.groups.set_variable(name, key, value_)
+        self.groups.add_hosts(names, self.group, port, variables)
 
     def end(self) -> None:
         for group, (number, parents) in self.awaited.items():
@@ -128,14 +121,19 @@ class _Reader:
 
 def literal(text: str) -> object:
     """The value that a text stands for; raises Malformed where Python cannot say at all."""
+    if _NO_LITERAL.fullmatch(text):
+        return text
     try:
         with warnings.catch_warnings():
             warnings.simplefilter("ignore")
-            return _shaped(ast.literal_eval(text))
+            value = _shaped(ast.literal_eval(text))
+        str(value)  # fails for an integer that is too long to print
     except (ValueError, SyntaxError):
         return text
-    except (TypeError, MemoryError, RecursionError) as err:
+    except (TypeError, OverflowError, MemoryError, RecursionError) as err:
         raise Malformed(f"the value {text[:80]!r} cannot be read") from err
+    input_files.check_depth(value)
+    return value
 
 
 def _shaped(value: object) -> object:

@@ -1,17 +1,16 @@
 """Host patterns of Ansible inventories: ``node[01:20:2]``, ``db-[a:f]:2222``, ``[2001:db8::1]:22``."""
 
 import ipaddress
+import itertools
 import re
 import string
 from collections.abc import Sequence
 
-from requorum.inventory.ansible.values import Malformed
-
-MOST_HOSTS = 20_000
-"""More hosts than a pattern of any real inventory names; a typing error in a range must not eat the memory."""
+from requorum.input_files import Malformed
+from requorum.inventory import limits
 
 _BRACKETED_PORT = re.compile(r"\[(.+)\]:([0-9]+)")
-_PORT = re.compile(r"((?:[^:\[\]]|\[[^\]]*\])*):([0-9]+)")
+_PORT = re.compile(r"((?:[^:\[\]]|\[[^\]]*\])*+):([0-9]+)")
 _RANGE = re.compile(r"\[(?:[a-z]:[a-z]|[0-9]+:[0-9]+)(?::[0-9]+)?\]", re.IGNORECASE)
 _HEX_RANGE = re.compile(r"\[[0-9a-f]+:[0-9a-f]+(?::[0-9]+)?\]", re.IGNORECASE)
 _LABEL = re.compile(r"[^\W_]|\w[\w-]*[^\W_]")
@@ -23,7 +22,9 @@ def expand(pattern: str) -> tuple[list[str], int]:
 
     As in Ansible, only what looks like a host or an address has a port; anything else is a name as it stands.
     """
-    hosts, port = _split_port(pattern)
+    if "[" in pattern:
+        limits.RANGE_PATTERN.check(len(pattern))
+    hosts, port = _split_port(pattern) if ":" in pattern else (pattern, 0)
     return (_expand_ranges(hosts) if "[" in hosts else [hosts]), port
 
 
@@ -59,24 +60,17 @@ def _number(digits: str, pattern: str) -> int:
 
 
 def _expand_ranges(pattern: str) -> list[str]:
-    names, done = [pattern], False
-    while not done:
-        done = True
-        grown: list[str] = []
-        for name in names:
-            head, opened, rest = name.partition("[")
-            if not opened:
-                grown.append(name)
-                continue
-            done = False
-            bounds, closed, tail = rest.partition("]")
-            if not closed or "]" in head:
-                raise Malformed(f"the host pattern {pattern[:80]!r} has a bracket without its other half")
-            grown += [head + member + tail for member in _members(bounds, pattern)]
-            if len(grown) > MOST_HOSTS:
-                raise Malformed(f"the host pattern {pattern[:80]!r} names more than {MOST_HOSTS} hosts")
-        names = grown
-    return names
+    parts: list[Sequence[str]] = []
+    rest, count = pattern, 1
+    while "[" in rest and count:
+        head, _, rest = rest.partition("[")
+        bounds, closed, rest = rest.partition("]")
+        if not closed or "]" in head:
+            raise Malformed(f"the host pattern {pattern[:80]!r} has a bracket without its other half")
+        parts += [[head], _members(bounds, pattern)]
+        count *= len(parts[-1])
+        limits.HOSTS.check(count)
+    return list(map("".join, itertools.product(*parts, [rest])))
 
 
 def _members(bounds: str, pattern: str) -> Sequence[str]:
@@ -85,10 +79,10 @@ def _members(bounds: str, pattern: str) -> Sequence[str]:
         raise Malformed(f"the host pattern {pattern[:80]!r}: a range is [begin:end] or [begin:end:step]")
     first, last = parts[0] or "0", parts[1]
     step = _number(parts[2], pattern) if len(parts) == 3 else 1
-    if step < 1:
-        raise Malformed(f"the host pattern {pattern[:80]!r}: the step of a range must be 1 or more")
+    if not step:
+        raise Malformed(f"the host pattern {pattern[:80]!r}: the step of a range cannot be 0")
     letters = string.ascii_letters
-    if len(first) == len(last) == 1 and first in letters and last in letters:
+    if first in letters and last in letters:
         if letters.index(first) > letters.index(last):
             raise Malformed(f"the host pattern {pattern[:80]!r}: the range begins behind its end")
         return letters[letters.index(first) : letters.index(last) + 1 : step]
@@ -96,6 +90,5 @@ def _members(bounds: str, pattern: str) -> Sequence[str]:
     if width and width != len(last):
         raise Malformed(f"the host pattern {pattern[:80]!r}: begin and end of the range must have equal lengths")
     numbers = range(_number(first, pattern), _number(last, pattern) + 1, step)
-    if len(numbers) > MOST_HOSTS:
-        raise Malformed(f"the host pattern {pattern[:80]!r} names more than {MOST_HOSTS} hosts")
+    limits.HOSTS.check(len(numbers[: limits.HOSTS.maximum + 1]))
     return [str(number).zfill(width) for number in numbers]

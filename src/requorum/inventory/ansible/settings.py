@@ -1,122 +1,124 @@
-"""The few settings of the operator's ansible.cfg that change what an inventory says.
+"""The Ansible settings that change how an inventory is read or how its hosts are reached.
 
-Ansible takes the first file of ``$ANSIBLE_CONFIG``, ``./ansible.cfg``, ``~/.ansible.cfg`` and ``/etc/ansible/ansible.cfg``,
-and each variable ``ANSIBLE_…`` before the file. Kubespray's own file matters: it lets folders be read without their
-``.ini`` files. Where nothing is set they are read, as by ansible-core 2.19 (2.16 left them out).
+The defaults are those of ansible-core 2.19. Unlike 2.16 and Kubespray's ansible.cfg, it reads a directory's ``.ini`` files.
 """
 
-import configparser
 import os
 import re
 from collections.abc import Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, replace
 from pathlib import Path
 
-from requorum.errors import UsageError
-from requorum.hosts import files
 from requorum.inventory import owners
+from requorum.inventory.ansible import config_file
+from requorum.inventory.ansible.config_file import Config
 
 NEVER_READ = r"^\.|^host_vars$|^group_vars$|^vars_plugins$"
-WAYS = {
-    "ansible_user": ("ANSIBLE_REMOTE_USER", "defaults", "remote_user"),
-    "ansible_port": ("ANSIBLE_REMOTE_PORT", "defaults", "remote_port"),
-    "ansible_private_key_file": ("ANSIBLE_PRIVATE_KEY_FILE", "defaults", "private_key_file"),
-    "ansible_ssh_args": ("ANSIBLE_SSH_ARGS", "ssh_connection", "ssh_args"),
-    "ansible_ssh_common_args": ("ANSIBLE_SSH_COMMON_ARGS", "ssh_connection", "ssh_common_args"),
-    "ansible_ssh_extra_args": ("ANSIBLE_SSH_EXTRA_ARGS", "ssh_connection", "ssh_extra_args"),
-}
-"""How hosts are reached where their own variables do not say it: by variable, what is asked instead."""
 FORGETS = re.compile(r"""-o\s*(["']?)UserKnownHostsFile[ =]/dev/null\1(?=\s|$)""", re.IGNORECASE)
 """Kubespray's own ansible.cfg has it: no host key is ever known then, so that each connection is refused or unchecked."""
 IGNORED_ENDINGS = (".pyc", ".pyo", ".swp", ".bak", "~", ".rpm", ".md", ".txt", ".rst", ".orig", ".cfg", ".retry")
+_YAML_EXTENSIONS = (".yml", ".yaml", ".json")
+_PRECEDENCE = (
+    "all_inventory",
+    "groups_inventory",
+    "all_plugins_inventory",
+    "all_plugins_play",
+    "groups_plugins_inventory",
+    "groups_plugins_play",
+)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Settings:
-    """``ignored`` is searched for in the names of the files of an inventory folder; ``ways`` is what the variables in
-    :data:`WAYS` are where nobody sets them, and ``note`` why a file does not say that."""
+    """The settings in effect."""
 
-    ignored: re.Pattern[str] = re.compile(
-        "|".join([NEVER_READ, *(re.escape(ending) + "$" for ending in IGNORED_ENDINGS)])
-    )
-    merge: bool = False
-    safe_names: bool = False
-    ways: Mapping[str, str] = field(default_factory=dict)
-    note: str = ""
+    ignored: re.Pattern[str]
+    """Matches the names to skip in an inventory directory."""
+    merge: bool
+    safe_names: bool
+    precedence: tuple[str, ...]
+    inventory_extensions: tuple[str, ...]
+    vars_extensions: tuple[str, ...]
+    playbook_dir: Path
+    inventory_plugins: tuple[str, ...]
+    """Empty for Ansible's default list."""
+    custom_plugins: bool
+    ways: Mapping[str, str]
+    """Defaults for connection variables such as ``ansible_user``."""
+    note: str
+    """Why the file's connection settings are ignored, if they are."""
 
 
 def load(env: Mapping[str, str], cwd: Path) -> Settings:
-    """The settings in force; raises UsageError for a file that cannot be read."""
-    config = configparser.ConfigParser(inline_comment_prefixes=(";",), interpolation=None, strict=False)
-    path = _file(env, cwd)
-    try:
-        if path is not None:
-            config.read_string(files.read_file(path).decode())
-    except (OSError, ValueError, configparser.Error) as err:
-        raise UsageError(f"{path}: cannot be read: {' '.join(str(err).split())[:200]}") from err
-
-    def get(variable: str, *places: tuple[str, str]) -> str:
-        values = [config.get(section, key, fallback="") for section, key in places]
-        return env.get(variable) or next((value for value in reversed(values) if value), "")
-
-    ways, note = _ways(env, config, path, named=bool(env.get("ANSIBLE_CONFIG")))
-    endings = get(
-        "ANSIBLE_INVENTORY_IGNORE", ("defaults", "inventory_ignore_extensions"), ("inventory", "ignore_extensions")
+    """Return the settings in effect; raises UsageError for those that Ansible rejects."""
+    config = config_file.load(env, cwd)
+    # ssh runs the commands in its arguments, so nobody else may have written them.
+    distrust = (
+        owners.why_not_own(config.path) if config.path and config.path != config_file.named_file(env, cwd) else ""
     )
-    patterns = get(
-        "ANSIBLE_INVENTORY_IGNORE_REGEX", ("defaults", "inventory_ignore_patterns"), ("inventory", "ignore_patterns")
+    trusted = replace(config, parser=None) if distrust else config
+    ways = _ways(trusted)
+    hashes = config.choice("ANSIBLE_HASH_BEHAVIOUR", "defaults.hash_behaviour", known=("replace", "merge"))
+    rename = config.choice(
+        "ANSIBLE_TRANSFORM_INVALID_GROUP_CHARS",
+        "defaults.force_valid_group_names",
+        known=("never", "ignore", "always", "silently"),
     )
-    ignored = [NEVER_READ, *_list(patterns)]
-    ignored += [re.escape(ending) + "$" for ending in _list(endings) or IGNORED_ENDINGS]
+    precedence = config.words("ANSIBLE_PRECEDENCE", "defaults.precedence", default=_PRECEDENCE)
+    plugins = config.words("ANSIBLE_INVENTORY_ENABLED", "inventory.enable_plugins")
+    vars_plugins = config.words(
+        "ANSIBLE_VARS_ENABLED", "ANSIBLE_VARS_PLUGINS", "defaults.vars_plugins_enabled", "defaults.vars_plugins"
+    )
+    home = config.file("ANSIBLE_HOME", "defaults.home") or os.path.expanduser("~/.ansible")
+    installed = any(os.path.isdir(f"{root}/plugins/vars") for root in (home, "/usr/share/ansible"))
+    return Settings(
+        ignored=_ignored(config),
+        merge=hashes == "merge",
+        safe_names=rename in ("always", "silently"),
+        precedence=tuple(entry for entry in precedence if entry in _PRECEDENCE),
+        inventory_extensions=config.words(
+            "ANSIBLE_INVENTORY_PLUGIN_EXTS",
+            "ANSIBLE_YAML_FILENAME_EXT",
+            "inventory_plugin_yaml.yaml_valid_extensions",
+            "defaults.yaml_valid_extensions",
+            default=_YAML_EXTENSIONS,
+        ),
+        vars_extensions=config.words(
+            "ANSIBLE_YAML_FILENAME_EXT", "defaults.yaml_valid_extensions", default=_YAML_EXTENSIONS
+        ),
+        playbook_dir=Path(trusted.file("ANSIBLE_PLAYBOOK_DIR", "defaults.playbook_dir") or cwd),
+        inventory_plugins=plugins,
+        custom_plugins=bool(plugins or vars_plugins or installed),
+        ways=ways,
+        note=f"how {config.path} says that hosts are reached does not count: {distrust}"
+        if ways != _ways(config)
+        else "",
+    )
+
+
+def _ignored(config: Config) -> re.Pattern[str]:
+    names = ("ANSIBLE_INVENTORY_IGNORE_REGEX", "inventory.ignore_patterns", "defaults.inventory_ignore_patterns")
+    endings = config.words(
+        "ANSIBLE_INVENTORY_IGNORE",
+        "inventory.ignore_extensions",
+        "defaults.inventory_ignore_extensions",
+        default=IGNORED_ENDINGS,
+    )
     try:
-        return Settings(
-            ignored=re.compile("|".join(ignored)),
-            merge=get("ANSIBLE_HASH_BEHAVIOUR", ("defaults", "hash_behaviour")) == "merge",
-            safe_names=get("ANSIBLE_TRANSFORM_INVALID_GROUP_CHARS", ("defaults", "force_valid_group_names"))
-            in ("always", "silently"),
-            ways=ways,
-            note=note,
-        )
-    except re.error as err:
-        raise UsageError(f"{path}: a pattern of files to ignore is no regular expression: {err}") from err
+        return re.compile("|".join([NEVER_READ, *config.words(*names), *(re.escape(end) + "$" for end in endings)]))
+    except (re.error, RecursionError, OverflowError) as err:
+        raise config.invalid(names, "a list of regular expressions") from err
 
 
-def _ways(
-    env: Mapping[str, str], config: configparser.ConfigParser, path: Path | None, *, named: bool
-) -> tuple[dict[str, str], str]:
-    """How hosts are reached, by variable; and why the file says nothing of it: ssh runs what its arguments name, so somebody else
-    must not have written them."""
-    why = owners.why_not_own(path) if path is not None and not named else ""
-    told = {name: "" if why else config.get(*place, fallback="").strip() for name, (_, *place) in WAYS.items()}
-    passed_over = why and any(config.get(*place, fallback="").strip() for _, *place in WAYS.values())
-    if path is not None and (key := told["ansible_private_key_file"]):
-        told["ansible_private_key_file"] = str(path.parent / Path(key).expanduser())
-    found = {name: env.get(variable, "").strip() or told[name] for name, (variable, *_) in WAYS.items()}
-    found["ansible_ssh_args"] = FORGETS.sub("", found["ansible_ssh_args"]).strip()
-    note = f"how {path} says that hosts are reached does not count: {why}" if passed_over else ""
-    return {name: value for name, value in found.items() if value}, note
-
-
-def _list(text: str) -> list[str]:
-    return [word.strip() for word in text.split(",") if word.strip()]
-
-
-def _file(env: Mapping[str, str], cwd: Path) -> Path | None:
-    named = env.get("ANSIBLE_CONFIG", "")
-    places = [Path(named).expanduser()] if named and "\0" not in named else []
-    if named and places[0].is_dir():
-        places = [places[0] / "ansible.cfg"]
-    if not _writable_by_all(cwd):
-        places.append(cwd / "ansible.cfg")
-    if env.get("HOME"):
-        places.append(Path(env["HOME"]) / ".ansible.cfg")
-    places.append(Path("/etc/ansible/ansible.cfg"))
-    return next((path for path in places if path.is_file() and os.access(path, os.R_OK)), None)
-
-
-def _writable_by_all(folder: Path) -> bool:
-    """Ansible takes no settings from a folder where anybody could have put them."""
-    try:
-        return bool(folder.stat().st_mode & 0o002)
-    except OSError:
-        return True
+def _ways(config: Config) -> dict[str, str]:
+    python = config.text("ANSIBLE_PYTHON_INTERPRETER", "defaults.interpreter_python")
+    ways = {
+        "ansible_user": config.text("ANSIBLE_REMOTE_USER", "defaults.remote_user"),
+        "ansible_port": config.integer("ANSIBLE_REMOTE_PORT", "defaults.remote_port"),
+        "ansible_private_key_file": config.file("ANSIBLE_PRIVATE_KEY_FILE", "defaults.private_key_file"),
+        "ansible_python_interpreter": "" if python.startswith("auto") else python,
+        "ansible_ssh_args": FORGETS.sub("", config.text("ANSIBLE_SSH_ARGS", "ssh_connection.ssh_args")),
+        "ansible_ssh_common_args": config.text("ANSIBLE_SSH_COMMON_ARGS", "ssh_connection.ssh_common_args"),
+        "ansible_ssh_extra_args": config.text("ANSIBLE_SSH_EXTRA_ARGS", "ssh_connection.ssh_extra_args"),
+    }
+    return {name: value.strip() for name, value in ways.items() if value.strip()}

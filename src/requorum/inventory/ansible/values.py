@@ -1,11 +1,16 @@
 """What an Ansible inventory says: its hosts, the groups they are in, and their variables."""
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Literal
 
+from requorum.input_files import Malformed
+
 Reader = Literal["ansible-inventory", "own reader"]
+DerivedGroups = Mapping[str, Sequence[str]]
+"""Groups that a playbook fills with ``group_by``, each with the groups whose hosts join it."""
+VAULT_MARK = b"$ANSIBLE_VAULT;"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -22,13 +27,19 @@ class OddKey(str):
     __slots__ = ()
 
 
-class Malformed(ValueError):
-    """What no inventory may hold. ``line`` is counted from 1; 0 where it is not known."""
+class Unsafe(str):
+    """A string marked ``!unsafe``. Ansible never evaluates it as a template."""
 
-    def __init__(self, what: str, line: int = 0) -> None:
-        super().__init__(what)
-        self.what = what
-        self.line = line
+    __slots__ = ()
+
+
+@dataclass(slots=True, kw_only=True)
+class Gaps:
+    """What the built-in reader skipped. With ``needs_ansible``, Ansible may find more; with ``over_limit``, it must not try."""
+
+    notes: list[str] = field(default_factory=list)
+    needs_ansible: bool = False
+    over_limit: bool = False
 
 
 class PluginConfig(Malformed):

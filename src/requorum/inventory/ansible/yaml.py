@@ -2,14 +2,21 @@
 
 from collections.abc import Mapping
 
+from requorum.input_files import Malformed
 from requorum.inventory.ansible import document, patterns
 from requorum.inventory.ansible.groups import Groups
-from requorum.inventory.ansible.values import Malformed, OddKey, PluginConfig
+from requorum.inventory.ansible.values import OddKey, PluginConfig
+
+_SECTIONS = ("vars", "children", "hosts")
 
 
 def read(raw: bytes, groups: Groups, notes: list[str]) -> None:
     """Add what a file says to an inventory; raises Malformed."""
-    parsed = document.parse(raw)
+    add(document.parse(raw), groups, notes)
+
+
+def add(parsed: document.Document, groups: Groups, notes: list[str]) -> None:
+    """Add the hosts and groups of a parsed file; raises Malformed."""
     top = parsed.value
     if not top:
         raise Malformed("empty")
@@ -17,11 +24,8 @@ def read(raw: bytes, groups: Groups, notes: list[str]) -> None:
         raise Malformed("the top of a YAML inventory must be a mapping of groups")
     if top.get("plugin"):
         raise PluginConfig("it configures an inventory plugin, which only Ansible runs")
-    try:
-        for name, body in top.items():
-            _YamlGroups(parsed, groups, notes).group(name, body)
-    except RecursionError as err:
-        raise Malformed("nested too deeply") from err
+    for name, body in top.items():
+        _YamlGroups(parsed, groups, notes).group(name, body)
 
 
 class _YamlGroups:
@@ -37,17 +41,17 @@ class _YamlGroups:
             self.notes.append(f"{name!r} was passed over: it is no group")
             return name
         name = self.groups.add_group(name)
-        for key, part in (body or {}).items():
-            if key in ("vars", "children", "hosts"):
-                if isinstance(part, str):
-                    part = {part: None}
-                if part is not None and not isinstance(part, dict):
-                    what = f"{key} of the group {name!r} must be a mapping, not a {type(part).__name__}"
-                    raise Malformed(what, self.document.line_of(body))
+        parts = body or {}
+        for key in _SECTIONS:
+            if not isinstance(parts.get(key), dict | str | None):
+                what = f"{key} of the group {name!r} must be a mapping, not a {type(parts[key]).__name__}"
+                raise Malformed(what, self.document.line_of(body))
+        for key, part in parts.items():
+            if key in _SECTIONS:
                 try:
-                    self.part(name, key, part or {})
+                    self.part(name, key, {str(part): None} if isinstance(part, str) else part or {})
                 except Malformed as err:
-                    raise Malformed(err.what, err.line or self.document.line_of(part)) from err
+                    raise type(err)(err.what, err.line or self.document.line_of(part)) from err
             elif part is not None:
                 self.notes.append(f"{key!r} of the group {name!r} was passed over: only hosts, children and vars count")
         return name
@@ -67,7 +71,4 @@ class _YamlGroups:
         if not isinstance(body, dict):
             raise Malformed(f"the variables of the host {pattern!r} must be a mapping")
         names, port = patterns.expand(pattern)
-        for name in names:
-            self.groups.add_host(name, group, port)
-            for key, value in body.items():
-                self.groups.set_variable(name, key, value)
+        self.groups.add_hosts(names, group, port, body)

@@ -1,0 +1,101 @@
+"""Read an inventory with the operator's ``ansible-inventory``."""
+
+import contextlib
+import json
+import os
+import re
+import shlex
+import tempfile
+from collections.abc import Iterator
+from pathlib import Path
+
+from requorum import input_files
+from requorum.errors import UsageError
+from requorum.hosts import programs
+from requorum.input_files import LimitError, OverLimit
+from requorum.inventory import limits
+from requorum.inventory.ansible import document
+from requorum.inventory.ansible.groups import Groups
+from requorum.inventory.ansible.settings import Settings
+from requorum.inventory.ansible.values import AnsibleHost, DerivedGroups
+
+NAME = "ansible-inventory"
+SECONDS = 120.0
+_PASSED_ON = ("HOME", "LOGNAME", "PATH", "PYTHONPATH", "TMPDIR", "USER", "VIRTUAL_ENV")
+
+
+def read(
+    program: Path, path: Path, derived: DerivedGroups, settings: Settings
+) -> tuple[tuple[AnsibleHost, ...], list[str]]:
+    """Return the hosts of an inventory, and notes on the files that Ansible could not read; raises UsageError."""
+    env = {name: value for name, value in os.environ.items() if name in _PASSED_ON or name.startswith("ANSIBLE_")}
+    env |= {
+        "LC_ALL": "C.UTF-8",
+        "ANSIBLE_FORCE_COLOR": "0",
+        "ANSIBLE_NOCOLOR": "1",
+        "ANSIBLE_VERBOSITY": "0",
+        "ANSIBLE_INVENTORY_EXPORT": "0",
+        "ANSIBLE_CACHE_PLUGIN": "memory",  # the facts of earlier runs are no part of the inventory
+        # A file that is read in part names a part of the cluster.
+        "ANSIBLE_INVENTORY_UNPARSED_FAILED": "1",
+        "ANSIBLE_INVENTORY_ANY_UNPARSED_IS_FAILED": "0" if path.is_dir() else "1",
+    }
+    if derived and settings.inventory_plugins:
+        env["ANSIBLE_INVENTORY_ENABLED"] = ",".join([*settings.inventory_plugins, "constructed"])
+    argv = [str(program), "-i", os.path.abspath(path), "--list"]
+    hint = f"to see its output, run: {shlex.join(argv)}"
+    try:
+        with _group_source(derived) as source:
+            done = programs.run([*argv, *source], seconds=SECONDS, env=env, max_bytes=limits.OUTPUT_BYTES)
+    except programs.TooMuchOutput as err:
+        raise LimitError(f"{path}: {NAME} {err.what}", hint=input_files.LIMITS_HINT) from err
+    except programs.ProgramError as err:
+        complaint = " ".join(err.detail[-4000:].split())[-400:]
+        raise UsageError(f"{path}: {NAME} {err.what}{f': {complaint}' if complaint else ''}", hint=hint) from err
+    except OSError as err:
+        raise UsageError(f"{path}: cannot write a temporary file for {NAME}: {err.strerror}") from err
+    try:
+        hosts = hosts_of_json(done.out)
+    except OverLimit as err:
+        raise LimitError(f"{path}: the output of {NAME}: {err.what}", hint=input_files.LIMITS_HINT) from err
+    except (ValueError, KeyError, TypeError, AttributeError) as err:
+        raise UsageError(f"{path}: {NAME} --list printed nothing that can be read", hint=hint) from err
+    unread = re.findall(r"Unable to parse (.+?) as an inventory source", " ".join(done.err.split()))
+    if os.path.abspath(path) in unread:  # Ansible exits with 0 if it could parse the group source
+        raise UsageError(f"{path}: {NAME} could not parse any file", hint=hint)
+    return hosts, [f"Ansible could not read {name} in full" for name in unread]
+
+
+@contextlib.contextmanager
+def _group_source(derived: DerivedGroups) -> Iterator[list[str]]:
+    """Yield the arguments for a second inventory source that adds hosts to the derived groups."""
+    if not derived:
+        yield []
+        return
+    conditions = {name: f"group_names | intersect({list(sources)}) | length > 0" for name, sources in derived.items()}
+    # A private directory, because Ansible also reads the group_vars beside this file.
+    with tempfile.TemporaryDirectory(prefix="requorum-") as directory:
+        path = Path(directory, "groups.yml")
+        path.write_text(json.dumps({"plugin": "constructed", "strict": True, "groups": conditions}))
+        yield ["-i", str(path)]
+
+
+def hosts_of_json(text: str) -> tuple[AnsibleHost, ...]:
+    """Return the hosts in the output of ``ansible-inventory --list``."""
+    top = document.json_value(text)
+    variables = top.pop("_meta")["hostvars"]
+    if not all(isinstance(values, dict) for values in variables.values()):
+        raise TypeError("hostvars")
+    groups = Groups()
+    for name, body in top.items():
+        groups.add_group(name)
+        for child in body.get("children", ()):
+            groups.add_child(name, groups.add_group(str(child)))
+        groups.add_hosts([str(host) for host in body.get("hosts", ())], name, 0, {})
+    names = sorted({*groups.hosts, *variables})
+    limits.HOSTS.check(len(names))
+    groups.index()
+    return tuple(
+        AnsibleHost(name=name, groups=tuple(sorted(groups.groups_of(name))), variables=variables.get(name, {}))
+        for name in names
+    )

@@ -1,0 +1,135 @@
+"""Read a static inventory without Ansible, and merge each host's variables by Ansible's precedence."""
+
+import functools
+import os
+from collections.abc import Iterable, Mapping, Sequence
+from pathlib import Path
+
+from requorum import input_files
+from requorum.inventory import limits
+from requorum.inventory.ansible import files, vars_files
+from requorum.inventory.ansible.directories import Lister
+from requorum.inventory.ansible.groups import ALL, Groups, combine
+from requorum.inventory.ansible.settings import Settings
+from requorum.inventory.ansible.values import AnsibleHost, DerivedGroups, Gaps
+
+_Variables = dict[str, object]
+INTERNAL = frozenset(
+    (
+        "ansible_async_path",
+        "ansible_collection_name",
+        "ansible_config_file",
+        "ansible_dependent_role_names",
+        "ansible_diff_mode",
+        "ansible_facts",
+        "ansible_forks",
+        "ansible_inventory_sources",
+        "ansible_limit",
+        "ansible_play_batch",
+        "ansible_play_hosts",
+        "ansible_play_hosts_all",
+        "ansible_play_role_names",
+        "ansible_playbook_python",
+        "ansible_role_name",
+        "ansible_role_names",
+        "ansible_run_tags",
+        "ansible_skip_tags",
+        "ansible_verbosity",
+        "ansible_version",
+        "group_names",
+        "groups",
+        "hostvars",
+        "inventory_dir",
+        "inventory_file",
+        "inventory_hostname",
+        "inventory_hostname_short",
+        "play_hosts",
+        "playbook_dir",
+        "role_name",
+        "role_names",
+        "role_path",
+        "role_uuid",
+    )
+)
+"""Names that Ansible keeps to itself: what an inventory sets them to counts for nothing."""
+
+
+def read(path: Path, derived: DerivedGroups, settings: Settings, gaps: Gaps) -> tuple[AnsibleHost, ...]:
+    """Return the hosts of an inventory file or directory, sorted by name; raises UsageError."""
+    groups, lister = Groups(merge=settings.merge, safe_names=settings.safe_names), Lister()
+    with input_files.parsing(path):
+        if path.is_dir():
+            files.read_directory(path, groups, settings, lister, gaps)
+        else:
+            files.read_file(path, groups, settings, gaps.notes)
+        groups.settle(derived)
+        memberships = {host: groups.groups_of(host) for host in sorted(groups.hosts)}
+        layers = _layers(path, groups, memberships, settings, lister, gaps)
+        _check_size((layer for stages in layers.values() for stage in stages for layer in stage), merge=settings.merge)
+    hosts = []
+    for name, stages in layers.items():
+        # Merging is not associative, and Ansible merges each stage on its own first.
+        variables = combine((combine(stage, merge=settings.merge) for stage in stages if stage), merge=settings.merge)
+        for key in variables.keys() & INTERNAL:
+            del variables[key]
+        hosts.append(AnsibleHost(name=name, groups=tuple(sorted(memberships[name])), variables=variables))
+    return tuple(hosts)
+
+
+def check_vars_files(path: Path, settings: Settings) -> None:
+    """Raise LimitError if any vars file that Ansible might read for the inventory ``path`` exceeds a limit."""
+    with input_files.parsing(path):
+        for root in dict.fromkeys(_roots(path, settings)):
+            for kind in vars_files.KINDS:
+                vars_files.check_limits(root / kind, settings)
+
+
+def _roots(path: Path, settings: Settings) -> tuple[Path, Path]:
+    """Return the directories of the inventory and of the playbooks. Both can hold vars files."""
+    beside = path if path.is_dir() else path.parent
+    return Path(os.path.realpath(beside)), Path(os.path.realpath(settings.playbook_dir))
+
+
+def _layers(
+    path: Path, groups: Groups, memberships: Mapping[str, Sequence[str]], settings: Settings, lister: Lister, gaps: Gaps
+) -> dict[str, list[list[_Variables]]]:
+    """Return the sets of variables of each host, weakest first, grouped by stage of precedence."""
+    beside, playbooks = _roots(path, settings)
+    roots = dict.fromkeys((beside, playbooks))
+    gaps.needs_ansible |= any(os.path.isdir(root / "vars_plugins") for root in roots)
+    if beside != playbooks and any(os.path.isdir(playbooks / kind) for kind in vars_files.KINDS):
+        where = "the current folder" if playbooks == Path.cwd() else "playbook_dir"
+        gaps.notes.append(f"group_vars and host_vars of {where} {playbooks} count, too, as they do for Ansible")
+
+    @functools.cache
+    def group_vars(root: Path | None, scope: str) -> dict[str, _Variables]:
+        if root is None:
+            return {name: group.variables for name, group in groups.groups.items()}
+        names = [ALL] if scope == ALL else sorted({name for names in memberships.values() for name in names})
+        return vars_files.read(root / "group_vars", names, settings, lister, gaps)
+
+    places = {"inventory": None, "plugins_inventory": beside, "plugins_play": playbooks}
+    layers: dict[str, list[list[_Variables]]] = {host: [] for host in memberships}
+    for entry in settings.precedence:
+        scope, _, place = entry.partition("_")
+        for host, names in memberships.items():
+            source = group_vars(places[place], scope)
+            layers[host].append([source[name] for name in ([ALL] if scope == ALL else names) if source.get(name)])
+    host_vars = [vars_files.read(root / "host_vars", memberships, settings, lister, gaps) for root in roots]
+    for host, stages in layers.items():
+        stages += [[source[host]] for source in (groups.hosts, *host_vars) if host in source]
+    return layers
+
+
+def _check_size(layers: Iterable[_Variables], *, merge: bool) -> None:
+    """Raise OverLimit if combining ``layers`` would copy too many values. Merging also copies nested mappings."""
+    sizes: dict[int, int] = {}
+
+    def nested_size(layer: _Variables) -> int:
+        if id(layer) not in sizes:
+            sizes[id(layer)] = len(layer) + sum(
+                nested_size(value) for value in layer.values() if isinstance(value, dict)
+            )
+        return sizes[id(layer)]
+
+    limits.VARIABLES.check(sum(nested_size(layer) if merge else len(layer) for layer in layers))

@@ -1,0 +1,53 @@
+"""Tell requorum's own inventory from an Ansible inventory."""
+
+import re
+from pathlib import Path
+
+from requorum import input_files
+from requorum.errors import UsageError
+from requorum.input_files import Malformed
+from requorum.inventory import own_yaml
+from requorum.inventory.ansible import files
+from requorum.inventory.yaml_tree import ListNode, MapNode, Node, ScalarNode
+
+_OWN_LINE = re.compile(
+    r"""^(?:\{\s*)?["']?(?:schema|hosts|cluster)["']?[ \t]*:(?!\d)|^[ \t]*["']?schema["']?[ \t]*:[ \t"']*requorum""",
+    re.MULTILINE,
+)
+_GROUP_KEYS = {"hosts", "children", "vars"}
+
+
+def own_tree(path: Path) -> Node | None:
+    """Return the parsed file if it is meant as requorum's own, even with errors; None for Ansible's. Raises UsageError."""
+    if path.is_dir() or files.is_program(path):
+        return None
+    raw = input_files.read(path)
+    text = raw.decode(input_files.encoding_of(raw), "replace").removeprefix("\ufeff")
+    if not text.strip():
+        raise UsageError(f"{path}: the file is empty", hint="name another inventory with -i FILE")
+    likely = _OWN_LINE.search(text)
+    if not likely and not ("schema" in text and "requorum" in text):
+        return None
+    with input_files.parsing(path):
+        try:
+            tree = own_yaml.parse(input_files.decode(raw))
+        except Malformed:
+            if likely:
+                raise
+            return None
+    return tree if _is_own(_entries(tree)) else None
+
+
+def _is_own(top: dict[str, Node]) -> bool:
+    """Decide by the values: ``schema``, ``cluster`` and ``hosts`` are also valid names for Ansible groups."""
+    schema = top.get("schema")
+    if isinstance(schema, ListNode) or (isinstance(schema, ScalarNode) and schema.text.startswith("requorum")):
+        return True
+    if "plugin" in top or any(_entries(body).keys() & _GROUP_KEYS for body in top.values()):
+        return False
+    return bool(top.keys() & {"schema", "cluster", "hosts"})
+
+
+def _entries(node: Node | None) -> dict[str, Node]:
+    pairs = node.pairs if isinstance(node, MapNode) else []
+    return {key.text: value for key, value in pairs if isinstance(key, ScalarNode)}

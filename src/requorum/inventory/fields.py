@@ -1,0 +1,158 @@
+"""Check the types of inventory values. Each error carries the keys that lead to the value."""
+
+import contextlib
+import difflib
+import itertools
+import re
+from collections.abc import Collection
+from dataclasses import dataclass
+
+Keys = tuple[str | int, ...]
+CONTROL = re.compile("[\0-\x1f\x7f-\x9f\u2028-\u202e\u2066-\u2069\ud800-\udfff]")
+"""Control characters, line separators, text direction overrides and undecodable bytes."""
+_TRUE = ("true", "yes", "on", "y", "t", "1")
+_FALSE = ("false", "no", "off", "n", "f", "0")
+_MAX_CHOICES_SHOWN = 20
+
+
+class Unquoted(str):
+    """The text of a scalar that YAML would read as a number, ``true`` or ``false``."""
+
+    __slots__ = ()
+
+
+class Invalid(Exception):
+    """The value under ``keys`` cannot be used."""
+
+    def __init__(self, keys: Keys, problem: str, hint: str = "") -> None:
+        super().__init__(f"{describe(keys)}: {problem}" if keys else problem)
+        self.keys = keys
+        self.hint = hint
+
+
+class WrongType(Invalid):
+    """The value has the wrong type."""
+
+
+def describe(keys: Keys) -> str:
+    """Format keys as ``hosts.node1.port`` or ``after_recovery, entry 2, timeout``."""
+    text, separator = "", ""
+    for key in keys:
+        if isinstance(key, int):
+            text, separator = f"{text}, entry {key + 1}", ", "
+        else:
+            text, separator = text + separator + (key[:80] if key and key.isprintable() else repr(key[:80])), "."
+    return text
+
+
+def choices(typed: str, known: Collection[str]) -> str:
+    """Return the hint for a word that is not among ``known``."""
+    near = difflib.get_close_matches(typed[:80].lower(), known, n=1)
+    shown = ", ".join(itertools.islice(known, _MAX_CHOICES_SHOWN)) + ", …" * (len(known) > _MAX_CHOICES_SHOWN)
+    return (f"did you mean {near[0]!r}? " if near else "") + f"known: {shown}"
+
+
+@dataclass(frozen=True, slots=True)
+class Field:
+    """A value and its position. The accessors raise Invalid, and treat an empty value as unset."""
+
+    value: object
+    keys: Keys = ()
+
+    @property
+    def unset(self) -> bool:
+        """Whether the value is missing, null or an empty string."""
+        return self.value is None or self.value == ""
+
+    def __getitem__(self, key: str) -> "Field":
+        return Field(self._mapping().get(key), (*self.keys, key))
+
+    def invalid(self, problem: str, hint: str = "") -> Invalid:
+        """Return an error about this value."""
+        return Invalid(self.keys, problem, hint)
+
+    def wrong_type(self, expected: str, hint: str = "") -> WrongType:
+        """Return an error that names the expected type and the actual value."""
+        if isinstance(self.value, dict | list):
+            found = "a mapping" if isinstance(self.value, dict) else "a list"
+        elif isinstance(self.value, str) and not isinstance(self.value, Unquoted):
+            found = f"the string {self.value[:80]!r}"
+        else:
+            found = "an empty value" if self.value is None else str(self.value)[:80]
+        return WrongType(self.keys, f"expected {expected}, found {found}", hint)
+
+    def allow(self, *keys: str) -> None:
+        """Require a mapping that has no other keys."""
+        for key in self._mapping():
+            if key not in keys:
+                raise self[key].invalid(f"unknown key {key[:80]!r}", choices(key, keys))
+
+    def named(self) -> dict[str, "Field"]:
+        """Return the entries of a mapping whose keys are names."""
+        entries = {str(name): self[name] for name in self._mapping()}
+        for name, entry in entries.items():
+            if not name.strip() or CONTROL.search(name):
+                raise entry.invalid("a name cannot be empty or contain control characters")
+        return entries
+
+    def entries(self, hint: str = "write a list as [A, B]") -> list["Field"]:
+        """Return the entries of a list."""
+        if isinstance(self.value, list):
+            return [Field(item, (*self.keys, index)) for index, item in enumerate(self.value)]
+        if self.unset or self.value == {}:
+            return []
+        raise self.wrong_type("a list", hint)
+
+    def text(self) -> str:
+        """Return any scalar as it was written."""
+        if not isinstance(self.value, str | int | float | None):
+            raise self.wrong_type("a string")
+        return "" if self.value is None else str(self.value)
+
+    def name(self) -> str:
+        """Return a name or a path: text without control characters. ``key: false`` is a mistake, not a file name."""
+        text = self.text()
+        if isinstance(self.value, Unquoted | bool) and text.lower() in ("true", "false"):
+            raise self.wrong_type("a string", "put the value in quotes, or remove the key to use the default")
+        if CONTROL.search(text):
+            raise self.invalid(f"{text[:80]!r} contains a control character")
+        return text
+
+    def argument(self) -> str:
+        """Return an argument for a program."""
+        if not isinstance(self.value, str) or isinstance(self.value, Unquoted):
+            raise self.wrong_type("a string", "put it in quotes")
+        if re.search("[\0\ud800-\udfff]", self.value):
+            raise self.invalid("contains a character that no program can receive")
+        return str(self.value)
+
+    def choice(self, known: Collection[str], default: str = "") -> str:
+        """Return one of ``known``."""
+        text = self.text() or default
+        if text not in known:
+            raise self.invalid(f"unknown value {text[:80]!r}", choices(text, known))
+        return text
+
+    def boolean(self) -> bool:
+        """Return a boolean in any common spelling; False if unset."""
+        word = self.value.lower() if isinstance(self.value, str) else None
+        if not self.unset and word not in (*_TRUE, *_FALSE):
+            raise self.wrong_type("true or false", "yes, no, on, off, 1 and 0 work too")
+        return word in _TRUE
+
+    def integer(self) -> int:
+        """Return a whole number; 0 if unset. A leading zero does not make it octal."""
+        if self.unset:
+            return 0
+        if isinstance(self.value, Unquoted | int):
+            for base in (10, 0):
+                with contextlib.suppress(ValueError):
+                    return int(str(self.value).replace("_", ""), base)
+        raise self.wrong_type("a whole number", "write digits, without quotes")
+
+    def _mapping(self) -> dict[str, object]:
+        if isinstance(self.value, dict):
+            return self.value
+        if self.unset or self.value == []:
+            return {}
+        raise self.wrong_type("a mapping", "write a mapping as {KEY: VALUE}")

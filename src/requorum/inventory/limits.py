@@ -1,0 +1,45 @@
+"""The limits on inventories, beyond each file's size and nesting. docs/reference/limits.md explains them."""
+
+from dataclasses import dataclass
+
+from requorum.input_files import OverLimit
+
+
+@dataclass(frozen=True, slots=True)
+class Limit:
+    """The maximum number of ``unit``."""
+
+    maximum: int
+    unit: str
+
+    def check(self, count: int, line: int = 0) -> None:
+        """Raise OverLimit if ``count`` exceeds the maximum."""
+        if count > self.maximum:
+            raise OverLimit(f"exceeds the limit of {self.maximum:,} {self.unit}", line)
+
+
+@dataclass(slots=True)
+class Budget:
+    """A running total that must stay within a limit."""
+
+    limit: Limit
+    spent: int = 0
+
+    def spend(self, count: int) -> None:
+        """Add to the total before doing the work; raises OverLimit."""
+        self.spent += count
+        self.limit.check(self.spent)
+
+
+HOSTS = Limit(50_000, "hosts")
+MEMBERSHIPS = Limit(500_000, "group memberships")
+VARIABLES = Limit(10_000_000, "variables over all hosts")
+YAML_VALUES = Limit(2_000_000, "YAML values, with aliases expanded")
+INI_LINE = Limit(100_000, "characters in a line")
+RANGE_PATTERN = Limit(1_000, "characters in a host pattern with ranges")
+DIRECTORY_ENTRIES = Limit(50_000, "directory entries")
+DIRECTORY_BYTES = Limit(64 << 20, "bytes in all files")
+CONFIG_LINES = Limit(20_000, "lines")
+CONFIG_LINE = Limit(10_000, "characters in a line")
+CONFIG_BYTES = 1 << 20
+OUTPUT_BYTES = 256 << 20

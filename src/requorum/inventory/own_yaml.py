@@ -1,0 +1,109 @@
+"""Read and write the YAML of ``requorum.yaml``: scalars keep their text, and a repeated key is an error."""
+
+import re
+import sys
+
+import yaml
+
+from requorum.input_files import Malformed, OverLimit
+from requorum.inventory import yaml_tree
+from requorum.inventory.fields import Keys, Unquoted, describe
+from requorum.inventory.yaml_tree import CORE, ListNode, MapNode, Node, ScalarNode
+
+_MAX_SLOW_CHARACTERS = 512 << 10
+_MISREAD_BY_1_1 = re.compile(r"[\[{,]\s*:\S|(?<!\S)&[\w-]+[:?%@`]")
+"""YAML 1.1 takes these marks for syntax. In YAML 1.2 they are part of a scalar or an anchor."""
+_NULL = ("", "~", "null", "Null", "NULL")
+_NOT_A_STRING = re.compile(
+    r"true|True|TRUE|false|False|FALSE|\.(?:nan|NaN|NAN)"
+    r"|[-+]?(?:0b[01_]+|0o[0-7_]+|0x[0-9a-fA-F_]+|\.(?:inf|Inf|INF)|[0-9][0-9_]*+(?:\.[0-9_]*+)?(?:[eE][-+]?[0-9]+)?|\.[0-9]+)"
+)
+_NEEDS_NO_QUOTES = re.compile(r"-{0,2}[\w/][\w./@=-]*")
+_TAGS = ("", *(CORE + name for name in ("map", "seq", "str", "int", "float", "bool", "null", "timestamp")))
+
+
+def parse(text: str) -> Node | None:
+    """Parse a file; raises Malformed. The slow YAML 1.2 parser is used only for syntax that libyaml lacks."""
+    if len(text) > _MAX_SLOW_CHARACTERS:
+        return yaml_tree.parse(text)
+    try:
+        tree = yaml_tree.parse(text)
+    except OverLimit:
+        raise
+    except Malformed as first:
+        try:
+            return yaml_tree.parse_1_2(text)
+        except Malformed as second:
+            raise (second if second.line >= first.line else first) from None
+    return yaml_tree.parse_1_2(text) if _MISREAD_BY_1_1.search(text) else tree
+
+
+def value_of(node: Node | None, keys: Keys = ()) -> object:
+    """Return a tree as dicts, lists, strings and None; raises Malformed."""
+    if node is None:
+        return None
+    if node.tag not in _TAGS:
+        raise Malformed(f"{describe(keys) or 'the file'}: the tag {node.tag!r} is not supported", node.line)
+    if isinstance(node, MapNode):
+        return _mapping(node, keys)
+    if isinstance(node, ListNode):
+        return [value_of(item, (*keys, index)) for index, item in enumerate(node.items)]
+    if not node.plain and node.tag in ("", CORE + "str"):
+        return node.text
+    if node.text in _NULL:
+        return None
+    return Unquoted(node.text) if _NOT_A_STRING.fullmatch(node.text) else node.text
+
+
+def _mapping(node: MapNode, keys: Keys) -> dict[str, object]:
+    values: dict[str, object] = {}
+    for source in yaml_tree.merged(node):
+        values.update(_mapping(source, keys))
+    lines: dict[str, int] = {}
+    for key, value in node.pairs:
+        if not isinstance(key, ScalarNode):
+            raise Malformed(f"{describe(keys) or 'the file'}: a key must be a string", key.line)
+        if key.text in lines:
+            raise Malformed(
+                f"{describe((*keys, key.text))}: repeated key, first set on line {lines[key.text]}", key.line
+            )
+        lines[key.text] = key.line
+        if not yaml_tree.is_merge(key):
+            values[key.text] = value_of(value, (*keys, key.text))
+    return values
+
+
+def line_of(node: Node | None, keys: Keys) -> int:
+    """Return the line of the last of ``keys`` that the file contains."""
+    line = node.line if node else 1
+    for key in keys:
+        if isinstance(node, ListNode) and isinstance(key, int):
+            node = node.items[key]
+            line = node.line
+        elif isinstance(node, MapNode) and (pair := _pair(node, key)):
+            line, node = pair[0].line, pair[1]
+        else:
+            break
+    return line
+
+
+def _pair(node: MapNode, name: str | int) -> tuple[Node, Node] | None:
+    for key, value in node.pairs:
+        if isinstance(key, ScalarNode) and key.text == name:
+            return key, value
+    return next(filter(None, (_pair(source, name) for source in reversed([*yaml_tree.merged(node)]))), None)
+
+
+class _Dumper(yaml.SafeDumper):
+    def represent_data(self, data: object) -> yaml.Node:
+        if not isinstance(data, str):
+            return super().represent_data(data)
+        plain = _NEEDS_NO_QUOTES.fullmatch(data) and not _NOT_A_STRING.fullmatch(data)
+        return yaml.ScalarNode(CORE + "str", str(data), style=None if plain else '"')
+
+
+def dump(data: object) -> str:
+    """Return YAML whose strings read back unchanged, in both YAML 1.1 and 1.2."""
+    return yaml.dump(
+        data, Dumper=_Dumper, default_flow_style=None, sort_keys=False, allow_unicode=True, width=sys.maxsize
+    )

@@ -1,0 +1,169 @@
+"""Parse YAML into a tree that keeps each scalar's text and line.
+
+The tree is built from parser events so that limits apply while parsing. PyYAML's own composer recurses in C without a bound.
+"""
+
+from collections.abc import Iterator
+from dataclasses import dataclass
+from typing import Any
+
+import yaml
+
+from requorum.input_files import MAX_DEPTH, TOO_DEEP, Malformed, OverLimit
+from requorum.inventory import limits
+
+CORE = "tag:yaml.org,2002:"
+_LOADER = getattr(yaml, "CBaseLoader", yaml.BaseLoader)
+_CHARACTERS_PER_VALUE = 100
+
+
+@dataclass(slots=True, eq=False)
+class ScalarNode:
+    """A scalar. It is ``plain`` if it has neither quotes nor a tag, so that its text decides its type."""
+
+    line: int
+    tag: str
+    text: str
+    plain: bool
+
+
+@dataclass(slots=True, eq=False)
+class ListNode:
+    """A sequence."""
+
+    line: int
+    tag: str
+    items: "list[Node]"
+
+
+@dataclass(slots=True, eq=False)
+class MapNode:
+    """A mapping, with repeated keys and merge keys as written."""
+
+    line: int
+    tag: str
+    pairs: "list[tuple[Node, Node]]"
+
+
+Node = ScalarNode | ListNode | MapNode
+
+
+def parse(text: str) -> Node | None:
+    """Parse one document with PyYAML, as Ansible does; raises Malformed. Return None for an empty file."""
+    try:
+        return _Composer(yaml.parse(text, _LOADER), unique_anchors=True).document()
+    except yaml.reader.ReaderError as err:
+        character = chr(err.character)
+        line = text.count("\n", 0, text.find(character)) + 1
+        raise Malformed(f"not YAML: the character {character!r} is not allowed", line) from err
+    except Malformed:
+        raise
+    except (yaml.YAMLError, ValueError, OverflowError) as err:
+        raise _syntax_error(err) from err
+
+
+def parse_1_2(text: str) -> Node | None:
+    """Parse one document in YAML 1.2 syntax; raises Malformed. This parser is much slower than libyaml."""
+    from ruamel.yaml import YAML
+    from ruamel.yaml.error import YAMLError
+
+    try:
+        return _Composer(YAML(typ="safe", pure=True).parse(text), unique_anchors=False).document()
+    except Malformed:
+        raise
+    except (YAMLError, ValueError, OverflowError, AssertionError) as err:  # it asserts the %YAML version
+        raise _syntax_error(err) from err
+
+
+def is_merge(key: Node) -> bool:
+    """Return whether a mapping key is ``<<``."""
+    return key.tag == CORE + "merge" or (isinstance(key, ScalarNode) and key.plain and key.text == "<<")
+
+
+def merged(node: MapNode) -> Iterator[MapNode]:
+    """Yield the mappings that ``node`` includes with ``<<``, weakest first; raises Malformed."""
+    for key, value in node.pairs:
+        if is_merge(key):
+            for source in reversed(value.items) if isinstance(value, ListNode) else [value]:
+                if not isinstance(source, MapNode):
+                    raise Malformed("<< must refer to a mapping", key.line)
+                yield source
+
+
+def _syntax_error(err: Exception) -> Malformed:
+    mark = getattr(err, "problem_mark", None)
+    problem = getattr(err, "problem", None) or " ".join(str(err).split())[:200]
+    return Malformed(f"not YAML: {problem}", mark.line + 1 if mark else 0)
+
+
+class _Composer:
+    """Build nodes from the events of PyYAML or ruamel.yaml, whose classes have the same names and fields."""
+
+    def __init__(self, events: Iterator[Any], *, unique_anchors: bool) -> None:
+        self.events = events
+        self.unique_anchors = unique_anchors
+        self.values = 0
+        self.anchors: dict[str, tuple[Node, int, int] | None] = {}
+        """Each anchor's node, height and number of values; None until the node is complete."""
+
+    def document(self) -> Node | None:
+        root = None
+        for event in self.events:
+            if type(event).__name__ == "DocumentStartEvent":
+                if root is not None:
+                    raise Malformed(
+                        "a second YAML document starts here; only one is allowed", event.start_mark.line + 1
+                    )
+                root, _ = self.node(next(self.events), 0)
+        return root
+
+    def node(self, event: Any, depth: int) -> tuple[Node, int]:
+        """Return the node that starts with ``event``, and its height."""
+        kind, line, anchor = type(event).__name__, event.start_mark.line + 1, event.anchor
+        if kind == "AliasEvent":
+            return self.alias(anchor, line, depth)
+        if anchor:
+            if self.unique_anchors and anchor in self.anchors:
+                raise Malformed(f"not YAML: the anchor &{anchor} is defined twice", line)
+            self.anchors[anchor] = None
+        before, tag = self.values, "" if event.tag in (None, "!") else event.tag
+        node: Node
+        if kind == "ScalarEvent":
+            node, height = ScalarNode(line, tag, event.value, event.implicit[0]), 0
+            self.values += len(event.value) // _CHARACTERS_PER_VALUE
+        else:
+            items, height = self.children(line, depth + 1)
+            if kind == "SequenceStartEvent":
+                node = ListNode(line, tag, items)
+            else:
+                node = MapNode(line, tag, list(zip(items[::2], items[1::2], strict=True)))
+        self.values += 1
+        limits.YAML_VALUES.check(self.values, line)
+        if anchor:
+            self.anchors[anchor] = node, height, self.values - before
+        return node, height
+
+    def children(self, line: int, depth: int) -> tuple[list[Node], int]:
+        if depth > MAX_DEPTH:
+            raise OverLimit(TOO_DEEP, line)
+        items, tallest = [], 0
+        for event in self.events:
+            if type(event).__name__ in ("MappingEndEvent", "SequenceEndEvent"):
+                break
+            child, height = self.node(event, depth)
+            items.append(child)
+            tallest = max(tallest, height)
+        return items, tallest + 1
+
+    def alias(self, anchor: str, line: int, depth: int) -> tuple[Node, int]:
+        if anchor not in self.anchors:
+            raise Malformed(f"not YAML: the alias *{anchor} has no anchor", line)
+        target = self.anchors[anchor]
+        if target is None:
+            raise OverLimit(f"the alias *{anchor} contains itself", line)
+        node, height, values = target
+        if depth + height > MAX_DEPTH:
+            raise OverLimit(TOO_DEEP, line)
+        self.values += values
+        limits.YAML_VALUES.check(self.values, line)
+        return node, height
