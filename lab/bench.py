@@ -18,7 +18,7 @@ from typing import Any
 
 import click
 
-from lab import benchfiles, benchmemory, benchpower, byhand, filler
+from lab import benchfiles, benchinventory, benchmemory, benchpower, byhand, filler
 from lab import load as loads
 from lab.kubespray import MAIN
 from lab.lab import Lab
@@ -72,6 +72,9 @@ def bench(context: click.Context, output: str, against: Path | None) -> None:
         figures = value if isinstance(value, dict) else {"": value}
         numbers = ", ".join(f"{part} {number:.4g}".strip() for part, number in figures.items())
         click.echo(f"{name.replace('_', ' ')}: {numbers}")
+
+
+bench.add_command(benchinventory.command)
 
 
 @bench.command("memory")
