@@ -8,7 +8,8 @@ from pathlib import Path
 import pytest
 
 from lab import etcds
-from requorum.deployments import flagnames
+from requorum.deployments import flagnames, hazards
+from requorum.verdict.hazards import is_unknown_to
 
 pytestmark = [pytest.mark.versions, pytest.mark.etcd, pytest.mark.timeout(300)]
 NEWEST = {"3.4": "3.4.23", "3.5": "3.5.30", "3.6": "3.6.16", "3.7": "3.7.3"}
@@ -23,18 +24,20 @@ def said(version: str, *words: str, cwd: Path, env: dict[str, str] | None = None
     return done.returncode, done.stderr + done.stdout
 
 
-@pytest.mark.parametrize("minor", flagnames.MINORS)
-def test_which_flags_it_knows(minor: str, tmp_path: Path) -> None:
+@pytest.mark.parametrize("version", [*NEWEST.values(), "3.5.1", "3.5.16"])
+def test_which_flags_it_knows(version: str, tmp_path: Path) -> None:
     """A flag of the table that is not defined there is one that the table does not give to this version, and the reverse;
     boolean ones are told by what they say to nonsense."""
 
     def ask(flag: str) -> tuple[str, bool, bool]:
-        _, text = said(NEWEST[minor], f"--{flag}=\x01", "--version", cwd=tmp_path)
+        _, text = said(version, f"--{flag}=\x01", "--version", cwd=tmp_path)
         return flag, "not defined" not in text, "invalid boolean" in text
 
     with ThreadPoolExecutor(4) as pool:
         answers = list(pool.map(ask, sorted(flagnames.KNOWN)))
-    assert [flag for flag, known, _ in answers if known is not (minor in flagnames.known_in(flag))] == []
+    assert [
+        flag for flag, known, _ in answers if known is is_unknown_to(hazards._setting(flag, "", "", "flag"), version)
+    ] == []
     assert [flag for flag, known, alone in answers if known and alone is not (flag in flagnames.BOOLEANS)] == []
     assert not list(tmp_path.iterdir()), "it was never started"
 

@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from requorum.deployments.container import acts, by_hand, options, reading, restarts
+from requorum.deployments.container import acts, by_hand, envlist, options, reading, restarts
 from requorum.deployments.container.values import ContainerDeployment
 from requorum.deployments.systemd import unitsettings
 from requorum.errors import RequorumError
@@ -182,7 +182,9 @@ def test_options_as_the_engines_read_them() -> None:
 def test_an_env_file_is_changed_in_place() -> None:
     """The line that counts; what is not there is put at the end."""
     text = "# A=0\nA=1\nB='2'\n\nA=3\n"
-    assert reading.edited(text, {"A": "x y", "C": "4"}) == "# A=0\nA=1\nB='2'\n\nA=x y\nC=4\n"
+    assert (
+        envlist.edited(text.encode(), {"A": "x y", "C": "4"}, "docker", "env") == b"# A=0\nA=1\nB='2'\n\nA=x y\nC=4\n"
+    )
 
 
 def test_by_hand(host: Host) -> None:

@@ -66,11 +66,11 @@ class TestForceNewCluster:
 
     @pytest.mark.parametrize("text", ["force-new-cluster: true", '"force-new-cluster" : yes'])
     def test_in_a_config_file(self, tmp_path: Path, text: str) -> None:
-        """Of a process, by its line; ``yes`` is no boolean of YAML 1.2, so of nothing that etcd takes for one."""
+        """Of a process, by its line."""
         path = tmp_path / "etcd.yaml"
         path.write_text(f"name: m1\ndata-dir: /d\n# left over\n{text}\n")
         got = process.read_config(Here(), ProcessDeployment(config=str(path), log="/l"))
-        assert [hazard.where for hazard in got.hazards] == ([f"{path}:4"] if "true" in text else [])
+        assert [hazard.where for hazard in got.hazards] == [f"{path}:4"]
 
     def test_in_a_manifest(self, tmp_path: Path) -> None:
         """Of a static pod, by its line."""
@@ -196,6 +196,10 @@ class TestVerdict:
             ("3.4.23", "--feature-gates=InitialCorruptCheck=true", True),
             ("3.6.16", "--feature-gates=PriorityRequest=true", True),
             ("3.7.3", "--feature-gates=PriorityRequest=true", False),
+            ("3.4.24", "--tls-min-version=TLS1.3", True),
+            ("3.4.25", "--tls-min-version=TLS1.2 --tls-max-version=TLS1.3 --listen-client-http-urls=http://a:1", False),
+            ("3.4.31", "--next-cluster-version-compatible", False),
+            ("3.5.7", "--tls-min-version=TLS1.3", True),
             ("3.9.0", "--enable-v2", False),
         ],
     )
@@ -205,6 +209,12 @@ class TestVerdict:
         those = survey(*(running(having(member, flags=flags), version) for member in of))
         assert decide(those).refusal_code == ("unknown-flag" if stops else "")
         assert ("unknown-flag" in finding_codes(decide(those), "m1")) is stops
+
+    @pytest.mark.parametrize(("version", "code"), [("3.5.30", "hazardous-setting"), ("3.6.16", "")])
+    def test_an_invalid_value_counts_only_where_it_is_read(self, version: str, code: str) -> None:
+        members = [member(n, db(90, version=f"{version[:3]}.0"), log(n, 100)) for n in (1, 2, 3)]
+        found = survey(*(running(having(m, variables="ETCD_ENABLE_V2=no"), version) for m in members))
+        assert decide(found).refusal_code == code
 
     def test_variables_that_the_program_does_not_know(self) -> None:
         """etcd passes over them: said, and no more."""

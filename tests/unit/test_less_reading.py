@@ -4,7 +4,7 @@ import importlib.util
 import os
 from pathlib import Path
 
-from requorum import plain_yaml
+from requorum.deployments.goyaml import document
 from requorum.etcdfiles import faults
 from requorum.etcdfiles.wal import scan
 from requorum.hosts import agent
@@ -14,9 +14,9 @@ MB = 1 << 20
 
 def test_a_caller_may_change_parsed_yaml() -> None:
     """The next caller gets the file's value."""
-    text = "spec: {containers: [etcd]}"
-    plain_yaml.load(text)["spec"]["containers"].clear()
-    assert plain_yaml.load(text) == {"spec": {"containers": ["etcd"]}}
+    raw = b"spec: {containers: [etcd]}"
+    document.load(raw, "x").root.plain()["spec"]["containers"].clear()
+    assert document.load(raw, "x").root.plain() == {"spec": {"containers": ["etcd"]}}
 
 
 def test_data_after_a_hole_in_a_wal_is_found(tmp_path: Path) -> None:

@@ -70,17 +70,7 @@ def test_the_last_of_two_is_changed() -> None:
 def test_any_file_can_be_changed(text: str, changes: dict[str, str]) -> None:
     """Whatever is in a file, what was set is read back, and every other variable stays what it was."""
     before = envfile.parse(text)
-    try:
-        made = envfile.parse(envfile.edited(text, changes))
-    except RequorumError:
-        assert any(mark in text for mark in "'\"\\"), "nothing in it could be open"
-        return
-    for name, value in changes.items():
-        assert made[name] == value
-    if not text or text.endswith("\n"):
-        assert {name: value for name, value in made.items() if name not in changes} == {
-            name: value for name, value in before.items() if name not in changes
-        }
+    assert envfile.parse(envfile.edited(text, changes)) == before | changes
 
 
 def test_flags() -> None:

@@ -86,11 +86,10 @@ class TestKubelet:
 
     @pytest.mark.parametrize("raw", [b"", b"[", b"- a", b"\xff", b"staticPodPath: /other"])
     def test_any_configuration(self, tmp_path: Path, raw: bytes) -> None:
-        """What cannot be read says nothing."""
+        """A file that kubelet rejects is reported."""
         path = tmp_path / "config.yaml"
         path.write_bytes(raw)
-        config = kubelet._config(Here(), str(path))
-        assert config == ({"staticPodPath": "/other"} if b"other" in raw else {})
+        assert str(path) in kubelet.of_unit(Here(), unit(("kubelet", f"--config={path}"))).fault
 
 
 @pytest.mark.parametrize(

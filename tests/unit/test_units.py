@@ -125,7 +125,8 @@ class TestWords:
     def test_specifiers(self, unit: Made) -> None:
         """Those that systemd has filled in are seen in what it prints; within quotes only the ones that are certain."""
         unit.lines = ["ExecStart=/usr/bin/etcd '--name=%p 1' --data-dir=/d/%H"]
-        assert "certain" in refused(unit.show("/usr/bin/etcd --name=etcd 1 --data-dir=/d/host"))
+        assert config(unit.show("/usr/bin/etcd --name=etcd 1 --data-dir=/d/host")).data_dir == "/d/host"
+        assert "certain" in refused(unit.show("/usr/bin/etcd --name=etcd 1 --data-dir=/other/host"))
         unit.lines = ["ExecStart=/usr/bin/etcd '--name=%p 1' --data-dir=/d/%%"]
         assert config(unit.show("/usr/bin/etcd --name=etcd 1 --data-dir=/d/%")).name == "etcd 1"
         unit.lines = ["ExecStart=/usr/bin/etcd --name=%H --data-dir=/d/%i"]

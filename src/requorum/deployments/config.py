@@ -13,19 +13,21 @@ from requorum.hosts.direct import PeerTls
 class Setting:
     """A setting that somebody made: the flag's ``name`` of it, how it is ``spelled`` there, and ``where`` (file and line, as
     far as that can be told). ``by``: a flag, a variable, a key of the config file, or a feature gate. ``known_in`` are the
-    minor versions of etcd that know it, of those that we know."""
+    minor versions of etcd that know it, of those that we know; ``added_in`` are the patch releases that added it."""
 
     name: str
     spelled: str
     where: str
     by: Literal["flag", "variable", "key", "gate"]
     known_in: tuple[str, ...] = ()
+    added_in: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Hazard:
     """A setting that would do harm at the next start: how it is spelled, where it stands, what it would do (``effect``), and
-    what to do about it (``remedy``). ``refuses``: no recovery may begin while it stands."""
+    what to do about it (``remedy``). ``refuses``: no recovery may begin while it stands. ``flag`` is set if only
+    the etcd versions that know that flag are affected."""
 
     kind: str
     setting: str
@@ -34,6 +36,7 @@ class Hazard:
     remedy: str
     level: Literal["danger", "warning"]
     refuses: bool = False
+    flag: str = ""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -55,6 +55,8 @@ def find(host: Connection, local: Kubelet) -> tuple[ControlPod, ...]:
                     images=read.pod.images,
                 )
             )
+    if local.fault and local.unit.main_pid and not pods:
+        raise RequorumError(local.fault)
     return tuple(sorted(pods, key=lambda pod: (PROGRAMS.index(pod.program), pod.manifest)))
 
 

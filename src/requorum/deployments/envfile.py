@@ -1,141 +1,123 @@
-"""Files of systemd's ``EnvironmentFile=``: read as systemd reads them, changed line by line, all else left as it is.
+"""Read and edit the files of systemd's ``EnvironmentFile=`` (systemd.exec(5)).
 
-The syntax is that of systemd.exec(5): ``NAME=value`` per line; comments start with ``#`` or ``;``; quotes as in a shell;
-a backslash at the end of a line continues it; nothing is expanded.
+A value is any number of quoted parts and then an unquoted rest, in which quotes and ``#`` are ordinary characters. Both CR
+and LF end a line. Nothing is expanded. Texts come from :func:`hostfile.decode`, so comments may be in any encoding.
 """
 
-import itertools
 import re
 from collections.abc import Iterator, Mapping
+from typing import NamedTuple
 
+from requorum.deployments import hostfile
 from requorum.errors import RequorumError
+from requorum.hosts.connection import Connection
 
-_ASSIGNMENT = re.compile(r"\s*([A-Za-z_][A-Za-z0-9_]*)\s*=(.*)", re.DOTALL)
-_LINE = re.compile(r"[^\n]*\n|[^\n]+")
+_QUOTED = r"""[ \t]*+(?:'([^']*+)'?|"((?:[^"\\]|\\.?)*)"?)"""
+_ASSIGNMENT = (
+    r"(?P<name>[^ \t\r\n][^=\r\n]*+)"
+    rf"(?:=[ \t]*+(?P<quoted>(?:{_QUOTED})*)(?P<bare>(?:[ \t]*+(?:[^ \t\r\n\\]|\\.?))*))?"
+)
+_STATEMENT = re.compile(rf"[#;][^\r\n]*|{_ASSIGNMENT}", re.DOTALL)
+_STATEMENT_BEFORE_254 = re.compile(rf"[#;](?:[^\r\n\\]|\\.?)*|{_ASSIGNMENT}", re.DOTALL)
+"""Before systemd 254, a backslash also continues a comment."""
+_NAME = re.compile(r"[A-Za-z_][A-Za-z0-9_]*")
 _PLAIN = re.compile(r"[A-Za-z0-9_@%+=:,./-]*")
+_LINE_END = re.compile(r"\r\n?|\n")
+_NONCHARACTERS = "".join(chr(plane << 16 | low) for plane in range(17) for low in (0xFFFE, 0xFFFF))
+_NOT_UTF8 = re.compile(f"[\ud800-\udfff\ufdd0-\ufdef{_NONCHARACTERS}]")
 
 
-def _statements(text: str) -> Iterator[str]:
-    """The file in pieces that belong together, line ends included: joined again they are the file."""
-    held, quote = "", ""
-    for line in _LINE.findall(text):
-        if not held and (line.lstrip()[:1] in ("#", ";") or "=" not in line):
-            yield line
+class Rejected(RequorumError):
+    """systemd does not load the file: the unit fails, or starts without the file if that is optional."""
+
+    def __init__(self, where: str, problem: str) -> None:
+        super().__init__(f"{where}: systemd rejects the whole file: {problem}", hint="save the file as UTF-8 text")
+        self.where, self.problem = where, problem
+
+
+class _Assignment(NamedTuple):
+    """``start`` and ``end`` enclose the value as written."""
+
+    name: str
+    value: str
+    line: int
+    start: int
+    end: int
+
+
+def _assignments(text: str, statement: re.Pattern[str] = _STATEMENT) -> Iterator[_Assignment]:
+    line, counted = 1, 0
+    for match in statement.finditer(text):
+        if match["bare"] is None:
             continue
-        quote, goes_on = _open_end(line if held else line.partition("=")[2], quote)
-        held += line
-        if not goes_on:
-            yield held
-            held, quote = "", ""
-    if held:
-        yield held
+        line += len(_LINE_END.findall(text, counted, match.start()))
+        counted = match.start()
+        value = "".join(
+            single or re.sub(r'\\(?:(["\\`$])|\n|\Z)', r"\1", double)
+            for single, double in re.findall(_QUOTED, match["quoted"], re.DOTALL)
+        )
+        value += re.sub(r"\\(?:[\r\n]|(.)|\Z)", r"\1", match["bare"].lstrip(" \t"))
+        yield _Assignment(match["name"].rstrip(" \t"), value, line, match.start("quoted"), match.end())
 
 
-def _open_end(value: str, quote: str) -> tuple[str, bool]:
-    """Which quote a value's line ends in, and whether the value goes on in the next one."""
-    body = value.rstrip("\r\n")
-    position = 0
-    while position < len(body):
-        char = body[position]
-        if char == "\\" and quote != "'":
-            if position + 1 == len(body):
-                return quote, True
-            position += 1
-        elif quote:
-            quote = "" if char == quote else quote
-        elif char in "\"'":
-            quote = char
-        position += 1
-    return quote, bool(quote)
+def _effective(text: str, statement: re.Pattern[str] = _STATEMENT) -> dict[str, _Assignment]:
+    return {entry.name: entry for entry in _assignments(text, statement) if _NAME.fullmatch(entry.name)}
 
 
-def _value(raw: str) -> str:
-    out: list[str] = []
-    quote, position = "", 0
-    raw = raw.strip()
-    while position < len(raw):
-        char = raw[position]
-        if char == "\\" and quote != "'" and position + 1 < len(raw):
-            position += 1
-            if raw[position] != "\n":
-                out.append(raw[position] if not quote or raw[position] in '"\\`$' else "\\" + raw[position])
-        elif quote and char == quote:
-            quote = ""
-        elif not quote and char in "\"'":
-            quote = char
-        else:
-            out.append(char)
-        position += 1
-    text = "".join(out)
-    return text if quote or raw[-1:] in ("'", '"') else text.rstrip()
+def read(host: Connection, path: str) -> str:
+    """Return the text of a file that passes :func:`check`; raises OSError or RequorumError."""
+    text = hostfile.decode(hostfile.read(host, path))
+    check(text, path)
+    return text
+
+
+def check(text: str, path: str) -> None:
+    """Raise Rejected if systemd does not load the file, and RequorumError if its meaning depends on systemd's version."""
+    if "\0" in text:
+        line = text.count("\n", 0, text.index("\0")) + 1
+        raise Rejected(f"{path}:{line}", "a NUL byte, as in UTF-16")
+    if line := doubtful_line(text):
+        raise RequorumError(
+            f"{path}:{line}: a comment that ends in a backslash: whether the next line counts depends on systemd's version",
+            hint="remove the backslash",
+        )
+    for entry in _assignments(text) if _NOT_UTF8.search(text) else ():
+        if _NOT_UTF8.search(entry.name + entry.value):
+            raise Rejected(f"{path}:{entry.line}", "an assignment that is not UTF-8")
 
 
 def parse(text: str) -> dict[str, str]:
-    """The variables; of one that is set twice, the last."""
-    variables = {}
-    for statement in _statements(text):
-        match = None if statement.lstrip()[:1] in ("#", ";") else _ASSIGNMENT.match(statement)
-        if match:
-            variables[match.group(1)] = _value(match.group(2))
-    return variables
+    """Return the variables. The last assignment wins, and invalid names such as ``export NAME`` are ignored."""
+    return {name: entry.value for name, entry in _effective(text).items()}
 
 
 def lines(text: str) -> dict[str, int]:
-    """The number of the line on which each variable is set; of one that is set twice, the last."""
-    numbers, number = {}, 1
-    for statement in _statements(text):
-        match = None if statement.lstrip()[:1] in ("#", ";") else _ASSIGNMENT.match(statement)
-        if match:
-            numbers[match.group(1)] = number + statement[: match.start(1)].count("\n")
-        number += statement.count("\n")
-    return numbers
+    """Return the line of each variable's last assignment."""
+    return {name: entry.line for name, entry in _effective(text).items()}
 
 
 def doubtful_line(text: str) -> int:
-    """The line of a comment that ends in a backslash with an assignment behind it: systemd before 254 takes that for a part
-    of the comment, later ones do not. 0 where there is none."""
-    rows = text.splitlines()
-    for number, (row, following) in enumerate(itertools.pairwise(rows), 1):
-        if row.lstrip()[:1] in ("#", ";") and row.endswith("\\") and _ASSIGNMENT.match(following):
-            return number
-    return 0
+    """Return the line of a comment whose trailing backslash changes the variables before systemd 254, or 0."""
+    if not re.search(r"\\[\r\n]", text) or _effective(text) == _effective(text, _STATEMENT_BEFORE_254):
+        return 0
+    return min(entry.line for entry in set(_assignments(text)) ^ set(_assignments(text, _STATEMENT_BEFORE_254))) - 1
 
 
 def edited(text: str, changes: Mapping[str, str]) -> str:
-    """The file with some variables set: each where it stood last, a new one at the end. All else is kept to the byte.
+    """Return the file with variables set at their last assignment. Every other byte is kept.
 
-    Raises RequorumError where a new one could not be told from the value before it: a quote or a line left open.
+    A new variable goes at the end, or at the start if an open quote or a trailing backslash would swallow it there.
     """
-    pieces = list(_statements(text))
+    newline = hostfile.line_end(text)
     for name, value in changes.items():
-        line = f"{name}={_quoted(value)}\n"
-        places = [
-            number
-            for number, piece in enumerate(pieces)
-            if (match := _ASSIGNMENT.match(piece)) and match.group(1) == name and piece.lstrip()[:1] not in ("#", ";")
-        ]
-        if places:
-            pieces[places[-1]] = line
+        if entry := _effective(text).get(name):
+            text = text[: entry.start] + _quoted(value) + text[entry.end :]
             continue
-        if pieces and _is_open(pieces[-1]):
-            raise RequorumError("the env file ends in a value that is not closed", hint="close its quote")
-        if pieces and not pieces[-1].endswith("\n"):
-            pieces[-1] += "\n"
-        pieces.append(line)
-    return "".join(pieces)
-
-
-def _is_open(piece: str) -> bool:
-    quote, goes_on = "", False
-    if piece.lstrip()[:1] in ("#", ";") or "=" not in piece:
-        return False
-    for line in _LINE.findall(piece.partition("=")[2]):
-        quote, goes_on = _open_end(line, quote)
-    return goes_on
+        line = f"{name}={_quoted(value)}{newline}"
+        longer = text + (newline if text and not text.endswith("\n") else "") + line
+        text = longer if parse(longer) == {**parse(text), name: value} and not doubtful_line(longer) else line + text
+    return text
 
 
 def _quoted(value: str) -> str:
-    if _PLAIN.fullmatch(value):
-        return value
-    escaped = value.replace("\\", "\\\\").replace('"', '\\"').replace("$", "\\$").replace("`", "\\`")
-    return f'"{escaped}"'
+    return value if _PLAIN.fullmatch(value) else '"' + re.sub(r'["\\`$]', r"\\\g<0>", value) + '"'

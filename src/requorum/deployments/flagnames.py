@@ -2,7 +2,7 @@
 
 Asked of the programs themselves (3.4.23, 3.5.1, 3.5.16, 3.5.30, 3.6.16, 3.7.3): ``etcd --NAME=x --version`` tells a flag
 that is not defined from one that is, and a boolean one from the others. A flag that any release of a minor version knows
-counts as known to it.
+counts as known to it. The flags that patch releases added come from the source of each release, up to 3.4.45 and 3.5.33.
 """
 
 MINORS = ("3.4", "3.5", "3.6", "3.7")
@@ -23,16 +23,17 @@ _KNOWN_IN: tuple[tuple[tuple[str, ...], str], ...] = (
             "max-concurrent-streams max-request-bytes max-snapshots max-txn-ops max-wals metrics name "
             "peer-auto-tls peer-cert-allowed-cn peer-cert-allowed-hostname peer-cert-file peer-client-cert-auth "
             "peer-crl-file peer-key-file peer-trusted-ca-file pre-vote quota-backend-bytes snapshot "
-            "snapshot-count strict-reconfig-check trusted-ca-file unsafe-no-fsync version wal-dir"
+            "snapshot-count strict-reconfig-check trusted-ca-file unsafe-no-fsync version wal-dir "
+            "listen-client-http-urls tls-max-version tls-min-version"
         ),
     ),
     (
         ("3.5", "3.6", "3.7"),
         (
             "backend-bbolt-freelist-type client-cert-file client-key-file enable-log-rotation "
-            "listen-client-http-urls log-rotation-config-json peer-client-cert-file peer-client-key-file "
+            "log-rotation-config-json peer-client-cert-file peer-client-key-file "
             "raft-read-timeout raft-write-timeout self-signed-cert-validity socket-reuse-address "
-            "socket-reuse-port tls-max-version tls-min-version v2-deprecation"
+            "socket-reuse-port v2-deprecation"
         ),
     ),
     (
@@ -51,7 +52,9 @@ _KNOWN_IN: tuple[tuple[tuple[str, ...], str], ...] = (
     ),
     (
         ("3.4",),
-        ("debug experimental-backend-bbolt-freelist-type log-output log-package-levels"),
+        (
+            "debug experimental-backend-bbolt-freelist-type log-output log-package-levels next-cluster-version-compatible"
+        ),
     ),
     (
         ("3.4", "3.5", "3.6"),
@@ -87,6 +90,21 @@ _KNOWN_IN: tuple[tuple[tuple[str, ...], str], ...] = (
     ),
 )
 
+_ADDED_IN = {
+    "3.4.10": "auth-token-ttl unsafe-no-fsync",
+    "3.4.11": "experimental-watch-progress-notify-interval",
+    "3.4.16": "experimental-warning-apply-duration",
+    "3.4.20": "experimental-enable-lease-checkpoint-persist max-concurrent-streams",
+    "3.4.25": "listen-client-http-urls tls-max-version tls-min-version",
+    "3.4.31": "next-cluster-version-compatible",
+    "3.5.2": "experimental-enable-lease-checkpoint-persist",
+    "3.5.5": "experimental-compact-hash-check-enabled experimental-compact-hash-check-time max-concurrent-streams",
+    "3.5.8": "listen-client-http-urls tls-max-version tls-min-version",
+    "3.5.11": "experimental-distributed-tracing-sampling-rate",
+    "3.5.14": "experimental-snapshot-catchup-entries experimental-stop-grpc-service-on-defrag",
+    "3.5.16": "experimental-compaction-sleep-interval",
+}
+
 _GATES_IN: tuple[tuple[tuple[str, ...], str], ...] = (
     (
         ("3.6", "3.7"),
@@ -109,11 +127,12 @@ BOOLEANS = frozenset(
         "experimental-stop-grpc-service-on-defrag experimental-txn-mode-write-with-shared-buffer force-new-cluster",
         "initial-election-tick-advance memory-mlock peer-auto-tls peer-client-cert-auth",
         "peer-skip-client-san-verification pre-vote socket-reuse-address socket-reuse-port strict-reconfig-check",
-        "unsafe-no-fsync version",
+        "next-cluster-version-compatible unsafe-no-fsync version",
     )
     for word in words.split()
 )
-"""Those that stand alone."""
+WITHOUT_VALUE = BOOLEANS | {"help", "snapshot"}
+"""The flags that never take the next word."""
 
 _VERSIONS = {name: minors for minors, names in _KNOWN_IN for name in names.split()}
 _GATES = {name: minors for minors, names in _GATES_IN for name in names.split()}
@@ -124,6 +143,11 @@ KNOWN = frozenset(_VERSIONS)
 def known_in(flag: str) -> tuple[str, ...]:
     """The minor versions that know a flag; none where no version that we know does."""
     return _VERSIONS.get(flag, ())
+
+
+def added_in(flag: str) -> tuple[str, ...]:
+    """Return the patch releases that added a flag to their minor version."""
+    return tuple(release for release, flags in _ADDED_IN.items() if flag in flags.split())
 
 
 def gate_known_in(gate: str) -> tuple[str, ...]:

@@ -3,57 +3,66 @@
 What does harm only on certain disks, or with certain programs, is the verdict's (:mod:`requorum.verdict.hazards`).
 """
 
-import re
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
+from typing import Literal
 
-from requorum.deployments import flagnames, settings
+from requorum.deployments import configfile, flagnames, gosyntax, hostfile, settings, valuetypes
 from requorum.deployments.config import Hazard, MemberConfig, Setting
 
 FORCE_NEW_CLUSTER = "force-new-cluster"
-_TRUE = ("1", "t", "true")
+_SHOWN_WITH_VALUE = (FORCE_NEW_CLUSTER, "unsafe-no-fsync")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Made:
-    """A setting with its value. ``counts``: etcd goes by it (a variable behind a config file, say, does not)."""
+    """A setting with its value. ``counts``: etcd goes by it (a variable behind a config file, say, does not).
+    ``expected`` describes the right value if etcd rejects this one."""
 
     setting: Setting
     value: str
     counts: bool = True
+    expected: str = ""
+
+
+def _setting(name: str, spelled: str, where: str, by: Literal["flag", "variable", "key"]) -> Setting:
+    known, added = flagnames.known_in(name), flagnames.added_in(name)
+    return Setting(name=name, spelled=spelled, where=where, by=by, known_in=known, added_in=added)
 
 
 def by_flag(flag: settings.Flag, where: str) -> Made:
     """A flag of etcd's command line."""
-    spelled = f"--{flag.name}" + (f"={flag.value}" if flag.name in (FORCE_NEW_CLUSTER, "unsafe-no-fsync") else "")
-    known = flagnames.known_in(flag.name)
+    spelled = f"--{flag.name}" + (f"={flag.value}" if flag.name in _SHOWN_WITH_VALUE else "")
     return Made(
-        setting=Setting(name=flag.name, spelled=spelled, where=where, by="flag", known_in=known), value=flag.value
+        setting=_setting(flag.name, spelled, where, "flag"),
+        value=flag.value,
+        expected="a value" if flag.incomplete else valuetypes.expected_in_text(flag.name, flag.value),
     )
 
 
 def by_variable(variable: str, value: str, where: str) -> Made:
     """A variable of etcd's environment."""
-    name = variable.removeprefix("ETCD_").lower().replace("_", "-")
-    known = flagnames.known_in(name)
-    spelled = variable + (f"={value}" if name in (FORCE_NEW_CLUSTER, "unsafe-no-fsync") else "")
-    return Made(setting=Setting(name=name, spelled=spelled, where=where, by="variable", known_in=known), value=value)
+    name = settings.flag_of(variable)
+    spelled = variable + (f"={value}" if name in _SHOWN_WITH_VALUE else "")
+    return Made(
+        setting=_setting(name, spelled, where, "variable"),
+        value=value,
+        expected=valuetypes.expected_in_text(name, value) if value and name != "version" else "",
+    )
 
 
 def of_config_file(text: str, path: str) -> list[Made]:
-    """The settings of a config file, by the lines on which their keys stand."""
-    entries = []
-    data = settings.from_yaml(text.encode(), path)
-    lines = text.splitlines()
-    for key, value in data.items():
-        begin = re.compile(rf"""\s*["']?{re.escape(str(key))}["']?\s*:""")
-        line_number = next((number for number, line in enumerate(lines, 1) if begin.match(line)), 0)
-        where = f"{path}:{line_number}" if line_number else path
-        shown = f"{key}: {str(value).lower()}" if key in (FORCE_NEW_CLUSTER, "unsafe-no-fsync") else f"{key}:"
-        known = flagnames.known_in(str(key))
-        made = Setting(name=str(key), spelled=shown, where=where, by="key", known_in=known)
-        entries.append(Made(setting=made, value=str(value)))
-    return entries
+    """Return a config file's settings with their lines. ``text`` comes from :func:`hostfile.decode`."""
+    made = []
+    for entry in configfile.entries(hostfile.encode(text), path):
+        setting = _setting(
+            name=entry.name,
+            spelled=f"{entry.key}: {entry.source[:40]}" if entry.name in _SHOWN_WITH_VALUE else f"{entry.key}:",
+            where=f"{path}:{entry.line}",
+            by="key",
+        )
+        made.append(Made(setting=setting, value="" if entry.expected else str(entry.value), expected=entry.expected))
+    return made
 
 
 def _gates(made: Sequence[Made]) -> list[Setting]:
@@ -82,16 +91,15 @@ def inspected(config: MemberConfig, made: Sequence[Made]) -> MemberConfig:
     last = {entry.setting.name: entry for entry in made if entry.counts}
     by_flags = {entry.setting.name: entry.setting for entry in made if entry.setting.by == "flag"}
     reads_file = any(entry.setting.by == "key" for entry in made) or not all(entry.counts for entry in made)
-    hazards: list[Hazard] = []
+    hazards = [_invalid(entry) for entry in made if entry.expected and (entry.counts or entry.setting.by == "flag")]
     for name, entry in last.items():
-        bare = name.removeprefix("experimental-")
-        if entry.value.strip().lower() not in _TRUE:
+        if not gosyntax.boolean(entry.value):
             continue
-        if bare == FORCE_NEW_CLUSTER:
+        if name == FORCE_NEW_CLUSTER:
             hazards.append(_forced(entry.setting))
-        elif bare == "unsafe-no-fsync":
+        elif name == "unsafe-no-fsync":
             hazards.append(_unsynced(entry.setting))
-        elif bare == "enable-v2":
+        elif name == "enable-v2":
             hazards.append(_v2(entry.setting))
     if not reads_file:
         seen: set[str] = set()
@@ -107,6 +115,19 @@ def inspected(config: MemberConfig, made: Sequence[Made]) -> MemberConfig:
         + tuple(_gates(made)),
         hazards=tuple(hazards),
         unsafe_no_fsync=any(hazard.kind == "unsafe-no-fsync" for hazard in hazards),
+    )
+
+
+def _invalid(entry: Made) -> Hazard:
+    return Hazard(
+        kind="invalid-value",
+        setting=entry.setting.spelled.rstrip(":"),
+        where=entry.setting.where,
+        effect=f"etcd refuses to start, because it expects {entry.expected}",
+        remedy="correct the value",
+        level="danger",
+        refuses=True,
+        flag=entry.setting.name if entry.setting.known_in else "",
     )
 
 
@@ -166,5 +187,5 @@ def of_environment(environment: Mapping[str, str], places: Mapping[str, str], us
     return [
         by_variable(name, value, places.get(name) or usual)
         for name, value in environment.items()
-        if name.startswith("ETCD_") and len(name) > len("ETCD_")
+        if settings.flag_of(name)
     ]

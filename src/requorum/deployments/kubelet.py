@@ -1,19 +1,18 @@
 """kubelet on a host, as its unit and its configuration say: which folder it takes static pods from, which runtime it uses,
 under which name it knows the host."""
 
+import fnmatch
 import os
 from collections.abc import Mapping
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from ruamel.yaml.error import YAMLError
-
-from requorum import plain_yaml
-from requorum.deployments import envfile, parked, settings, thresholds
+from requorum.deployments import envfile, kubeletconfig, parked, settings, thresholds
 from requorum.deployments.runnames import is_power_run
-from requorum.deployments.systemd import unitwords
+from requorum.deployments.systemd import unitfile, unitwords
 from requorum.deployments.thresholds import FileSystem, Threshold
+from requorum.errors import RequorumError, Unreachable
 from requorum.hosts import containers, files, images, programs, units
 from requorum.hosts.connection import Connection
 from requorum.hosts.units import Unit
@@ -30,7 +29,8 @@ DF_SECONDS = 10.0
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Kubelet:
     """``folder`` is its staticPodPath, ``socket`` its runtime's, ``node`` the name that its pods' names end in, ``node_ip``
-    the address that it was told to have (empty where it looks for one itself), ``root`` its own folder."""
+    the address that it was told to have (empty where it looks for one itself), ``root`` its own folder, ``logs`` its
+    podLogsDir (empty for the default). ``fault`` says why its files could not be read; the other fields are then guesses."""
 
     unit: Unit
     folder: Path
@@ -39,13 +39,30 @@ class Kubelet:
     node_ip: str = ""
     root: str = ROOT
     thresholds: tuple[Threshold, ...] = ()
+    logs: str = ""
+    fault: str = ""
 
 
 def read(host: Connection) -> Kubelet:
     """kubelet as it would start; what nothing says is as kubeadm leaves it."""
     (unit,) = host.call(units.show, [UNIT])
-    flags = settings.from_flags(_words(host, unit))
-    config = _config(host, flags.get("config", CONFIG))
+    return of_unit(host, unit)
+
+
+def of_unit(host: Connection, unit: Unit) -> Kubelet:
+    """Return the kubelet that ``unit`` starts."""
+    flags: dict[str, str] = {}
+    config: dict[str, Any] = {}
+    fault, cwd = "", unit.working_dir.lstrip("!") or "/"
+    try:
+        flags = {flag.name.replace("_", "-"): flag.value for flag in settings.flags_of(_words(host, unit))}
+        config = _config(host, flags, cwd)
+    except Unreachable:
+        raise
+    except RequorumError as err:
+        fault = err.message
+    except OSError as err:
+        fault = f"{err.filename}: {err.strerror}"
     socket = flags.get("container-runtime-endpoint") or str(config.get("containerRuntimeEndpoint") or "")
     if not socket:
         socket = next((path for path in SOCKETS if host.call(files.there, Path(path))), SOCKETS[0])
@@ -53,12 +70,14 @@ def read(host: Connection) -> Kubelet:
     node = flags.get("hostname-override") or _hostname(host)
     return Kubelet(
         unit=unit,
-        folder=Path(os.path.normpath(folder)),
+        folder=Path(unitfile.within(cwd, folder)),
         socket="/" + socket.removeprefix("unix:").lstrip("/"),
-        node=node.lower(),
+        node=node.strip().lower(),
         node_ip=flags.get("node-ip", "").partition(",")[0],
         root=flags.get("root-dir", ROOT),
         thresholds=thresholds.of(flags, config),
+        logs=config.get("podLogsDir", ""),
+        fault=f"cannot read kubelet's configuration: {fault}" if fault and unit.there else "",
     )
 
 
@@ -142,18 +161,35 @@ def _hostname(host: Connection) -> str:
 def _words(host: Connection, unit: Unit) -> list[str]:
     """Its command line; a word that is a variable alone stands for several (systemd.service(5))."""
     environment = dict(unit.environment)
-    for path in unit.env_files:
-        try:
-            raw = host.call(files.read_file, Path(path.lstrip("-")))
-        except OSError:
-            continue
-        environment.update(envfile.parse(raw.decode(errors="replace")))
-    return unitwords.expanded(unit.argv, environment)
+    for pattern in unit.env_files:
+        for path in _matching(host, Path(pattern.lstrip("-"))):
+            try:
+                environment.update(envfile.parse(envfile.read(host, str(path))))
+            except FileNotFoundError:
+                continue
+            except envfile.Rejected:
+                if pattern not in unit.optional:
+                    raise
+    own = unitfile.command(unit, unitfile.lines_of(host, unit))
+    return (
+        unitwords.expanded(own.words, unitfile.without_unset(environment, unit.unset))
+        if own.expands
+        else list(own.words)
+    )
 
 
-def _config(host: Connection, path: str) -> dict[str, Any]:
-    try:
-        data = plain_yaml.load(host.call(files.read_file, Path(path)).decode())
-    except (OSError, YAMLError, ValueError, RecursionError):
-        return {}
-    return data if isinstance(data, dict) else {}
+def _matching(host: Connection, pattern: Path) -> list[Path]:
+    """Expand wildcards in the last part of an ``EnvironmentFile=`` path."""
+    if not set(pattern.name) & set("*?["):
+        return [pattern]
+    names = fnmatch.filter(host.call(files.names_in, pattern.parent), pattern.name)
+    return [pattern.parent / name for name in sorted(names) if name.startswith(".") == pattern.name.startswith(".")]
+
+
+def _config(host: Connection, flags: Mapping[str, str], cwd: str) -> dict[str, Any]:
+    """Read the files that the flags name. A wrapper script may hide the flags, so kubeadm's file is the default."""
+    drop_ins = flags.get("config-dir", "")
+    path = flags.get("config", "" if drop_ins else CONFIG)
+    if path and not host.call(files.there, Path(cwd, path)):
+        return {}  # kubelet is installed, but the host has not joined a cluster
+    return kubeletconfig.read(host, path and os.path.join(cwd, path), drop_ins and os.path.join(cwd, drop_ins))

@@ -4,22 +4,15 @@ A manifest is read as YAML, and changed as little as possible: comments, order a
 container's; a member's files are the host's, so every path is carried through the volume that holds it.
 """
 
-import io
-import itertools
-import json
 import os
 import re
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any
 
-from ruamel.yaml import YAML
-from ruamel.yaml.error import YAMLError
-from ruamel.yaml.representer import RoundTripRepresenter
-
-from requorum import plain_yaml
-from requorum.deployments import command, hazards, podvariables, settings
+from requorum.deployments import command, hazards, hostfile, podvariables, settings
 from requorum.deployments.command import Command
+from requorum.deployments.goyaml import document, editing, kubeobject
 from requorum.deployments.hazards import Made
 from requorum.deployments.podvariables import Node
 from requorum.errors import RequorumError
@@ -29,14 +22,30 @@ PATHS = (
     *("peer-trusted-ca-file", "peer-cert-file", "peer-key-file", "config-file"),
 )
 """Settings that name files or folders in the container."""
-_MARK = re.compile(r"^(?:---|\.\.\.)", re.MULTILINE)
-
-
-class _Representer(RoundTripRepresenter):
-    """Writes ``null`` for nothing, as Kubernetes does."""
-
-
-_Representer.add_representer(type(None), lambda own, _: own.represent_scalar("tag:yaml.org,2002:null", "null"))
+_STRINGS = {kubeobject.ANY_KEY: str}
+_SECURITY = {"runAsUser": int, "runAsGroup": int, "runAsNonRoot": bool}
+_PROBE = dict.fromkeys(("failureThreshold", "initialDelaySeconds", "periodSeconds", "timeoutSeconds"), int)
+_CONTAINER = {
+    **dict.fromkeys(("name", "image", "workingDir"), str),
+    **dict.fromkeys(("livenessProbe", "readinessProbe", "startupProbe"), _PROBE),
+    "command": [str],
+    "args": [str],
+    "env": [{"name": str, "value": str, "valueFrom": {"fieldRef": {"fieldPath": str}}}],
+    "ports": [{"containerPort": int, "hostPort": int}],
+    "volumeMounts": [{"name": str, "mountPath": str, "subPath": str, "readOnly": bool}],
+    "securityContext": _SECURITY,
+}
+_POD = {
+    "metadata": {"name": str, "namespace": str, "labels": _STRINGS, "annotations": _STRINGS},
+    "spec": {
+        "containers": [_CONTAINER],
+        "hostNetwork": bool,
+        "priority": int,
+        "securityContext": _SECURITY,
+        "volumes": [{"name": str, "hostPath": {"path": str, "type": str}}],
+    },
+}
+"""The types of the fields that requorum reads, and of others that people often edit."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -74,16 +83,18 @@ class Sight:
 
 def sight(raw: bytes, path: str) -> Sight | None:
     """Whether a manifest starts etcd at all, also where :func:`read` does not understand how; None where it does not, or is
-    no pod's."""
+    no pod's. Raises OverLimit."""
     try:
         data = _load(raw, path)
-        if data.get("kind") != "Pod":
+        if kubeobject.type_field(data, "kind") != "Pod":
             return None
         pod = _mapping(data.get("spec"), path, "spec")
         if not any(command.means_etcd(_argv(row, path)) for row in _rows(pod, "containers", path)):
             return None
         about = _mapping(data.get("metadata") or {}, path, "metadata")
-        return Sight(name=str(about.get("name", "")), folders=tuple(_host_paths(pod, path).values()))
+        return Sight(name=str(about.get("name") or ""), folders=tuple(_host_paths(pod, path).values()))
+    except hostfile.OverLimit:
+        raise
     except RequorumError:
         return None
 
@@ -91,13 +102,13 @@ def sight(raw: bytes, path: str) -> Sight | None:
 def read_pod(raw: bytes, path: str) -> Pod | None:
     """The pod of a manifest; None where it is no pod's. Raises RequorumError for what is no manifest."""
     data = _load(raw, path)
-    if data.get("kind") != "Pod":
+    if kubeobject.type_field(data, "kind") != "Pod":
         return None
     about = _mapping(data.get("metadata") or {}, path, "metadata")
     containers = _rows(_mapping(data.get("spec"), path, "spec"), "containers", path)
     return Pod(
-        name=str(about.get("name", "")),
-        namespace=str(about.get("namespace", "default")),
+        name=str(about.get("name") or ""),
+        namespace=str(about.get("namespace") or "default"),
         commands=tuple(tuple(_argv(container, path)) for container in containers),
         images=tuple(str(container["image"]) for container in containers if container.get("image")),
     )
@@ -107,18 +118,20 @@ def read(raw: bytes, path: str, node: Node | None = None) -> EtcdPod | None:
     """The etcd of a manifest, on a ``node`` as far as that is known; None where another pod is meant. Raises RequorumError
     for what is no manifest, names a path that is on no volume of the host, or is not understood."""
     data = _load(raw, path)
-    if data.get("kind") != "Pod":
+    if kubeobject.type_field(data, "kind") != "Pod":
         return None
     pod = _mapping(data.get("spec"), path, "spec")
     container = _etcd_of(pod, path)
     if container is None:
         return None
-    about = _mapping(data.get("metadata") or {}, path, "metadata")
+    parsed = document.load(raw, path, detect_json=True)
+    kubeobject.check(parsed, "v1", "Pod", _POD)
+    about = data.get("metadata") or {}
     variables = podvariables.of_container(container, about, node or Node(), path)
     words = [variables.filled(word, f"the command of {path}") for word in _argv(container, path)]
     own = command.understood(words, path)
     environment = {**variables.known(), **own.environment}
-    places = _Places(raw, path)
+    places = _Places(parsed, pod["containers"].index(container), own)
     if stray := settings.stray_word(own.argv):
         raise RequorumError(
             f"{path}: etcd does not start with {stray!r}, which is no flag and no flag's value",
@@ -129,44 +142,57 @@ def read(raw: bytes, path: str, node: Node | None = None) -> EtcdPod | None:
         *(
             hazards.by_variable(name, value, places.of_variable(name))
             for name, value in environment.items()
-            if name.startswith("ETCD_")
+            if settings.flag_of(name)
         ),
-        *(hazards.by_flag(flag, places.of_flag(flag.name)) for flag in flags),
+        *(hazards.by_flag(flag, places.of_flag(flag)) for flag in flags),
     ]
     values = {**settings.from_variables(environment), **settings.from_flags(own.argv)}
     if not values.get("config-file"):
         values = settings.in_folder(values, str(container.get("workingDir") or ""), path)
     on_host = _volumes(pod, container, path)
     return EtcdPod(
-        name=str(about.get("name", "")),
-        namespace=str(about.get("namespace", "default")),
-        container=str(container.get("name", "")),
-        image=str(container.get("image", "")),
-        settings={name: _host_path(value, on_host, path) if name in PATHS else value for name, value in values.items()},
+        name=str(about.get("name") or ""),
+        namespace=str(about.get("namespace") or "default"),
+        container=str(container.get("name") or ""),
+        image=str(container.get("image") or ""),
+        settings={
+            name: _host_path(value, on_host, path) if name in PATHS and value else value
+            for name, value in values.items()
+        },
         user=_user(pod, container, path),
         made=tuple(made),
     )
 
 
 class _Places:
-    """On which line of a manifest a flag or a variable stands; the file alone where no line shows it."""
+    """Finds the file and line of the etcd container's flags and variables."""
 
-    def __init__(self, raw: bytes, path: str) -> None:
-        self._lines = raw.decode(errors="replace").splitlines()
-        self._path = path
+    def __init__(self, parsed: document.Document, index: int, own: Command) -> None:
+        container = parsed.root.value["spec"].items_of("containers")[index]
+        self._words = [*container.items_of("command"), *container.items_of("args")]
+        self._variables = {row.plain().get("name"): row.line for row in container.items_of("env")}
+        self._parsed, self._own = parsed, own
 
-    def of_flag(self, name: str) -> str:
-        """The last line with this flag."""
-        flag = re.compile(rf"(?<![\w-])--?{re.escape(name)}(?![\w-])")
-        return self._last(lambda line: flag.search(line) is not None)
+    def of_flag(self, flag: settings.Flag) -> str:
+        """Return the place of a flag."""
+        if self._own.shell:
+            return self._search(rf"--?{re.escape(flag.name)}(?![\w-])")
+        return f"{self._parsed.path}:{self._words[len(self._own.before) + flag.at].line}"
 
     def of_variable(self, name: str) -> str:
-        """The last line with this name."""
-        return self._last(lambda line: name in line)
+        """Return the place of the assignment that takes effect."""
+        if name in self._own.environment:
+            return self._search(f"{name}=")
+        return f"{self._parsed.path}:{self._variables[name]}"
 
-    def _last(self, shows: Callable[[str], bool]) -> str:
-        line_number = max((number for number, line in enumerate(self._lines, 1) if shows(line)), default=0)
-        return f"{self._path}:{line_number}" if line_number else self._path
+    def _search(self, pattern: str) -> str:
+        """Return the place of the last match. A shell script is one word that may span lines."""
+        for word in reversed(self._words):
+            source = self._parsed.text[word.start : word.end]
+            if matches := list(re.finditer(rf"(?<![\w-]){pattern}", source)):
+                line = word.line + source.count("\n", 0, matches[-1].start())
+                return f"{self._parsed.path}:{line}"
+        return self._parsed.path
 
 
 def _user(pod: Mapping[str, Any], container: Mapping[str, Any], path: str) -> int:
@@ -183,24 +209,10 @@ def edited(raw: bytes, changes: Mapping[str, str], path: str, node: Node | None 
     behind its first document stays as it is."""
     if read(raw, path, node) is None:
         raise RequorumError(f"{path}: it runs no etcd")
-    text = raw.decode()
-    if _is_json(text):
-        data = json.loads(text)
-        _change(data, changes, path)
-        lines = text.splitlines()
-        deeper = len(lines[1]) - len(lines[1].lstrip()) if len(lines) > 1 else 0
-        return (json.dumps(data, indent=deeper or None, ensure_ascii=False) + "\n").encode()
-    yaml = YAML()
-    yaml.Representer = _Representer
-    yaml.preserve_quotes = True
-    yaml.width = 100000
-    first = _first_document(text, path)
-    data = yaml.load(first)
-    _change(data, changes, path)
-    out = io.StringIO()
-    _indented_as(yaml, raw)
-    yaml.dump(data, out)
-    return (out.getvalue() + text[len(first) :]).encode()
+    parsed = document.load(raw, path, detect_json=True)
+    data = parsed.root.plain()
+    _change(data, {name: value.replace("$", "$$") for name, value in changes.items()}, path)
+    return editing.edited(parsed, data)
 
 
 def _change(data: Any, changes: Mapping[str, str], path: str) -> None:
@@ -213,6 +225,7 @@ def _change(data: Any, changes: Mapping[str, str], path: str) -> None:
         name = variables.get(str(variable.get("name")))
         if name and name not in flags and settings.variable_of(name) not in own.environment:
             variable["value"] = changes[name]
+            variable.pop("valueFrom", None)
             by_variable.add(name)
     left = {name: value for name, value in changes.items() if name not in by_variable}
     if own.wrapped and left:
@@ -241,46 +254,14 @@ def _change_wrapped(container: Any, own: Command, flags: Mapping[str, str], chan
         container["command"], container["args"] = words[:position], words[position:]
     elif position:
         container["command"] = words
-        container.pop("args", None)
+        if container.get("args"):
+            container["args"] = []
     else:
         container["args"] = words
 
 
-def _is_json(text: str) -> bool:
-    return text.lstrip().startswith("{")
-
-
-def _first_document(text: str, path: str) -> str:
-    """A manifest's text up to where its first document ends: kubelet reads no further."""
-    if not _MARK.search(text):
-        return text
-    yaml = YAML(typ="safe", pure=True)
-    begun = 0
-    try:
-        plain_yaml.must_be_short(text)
-        for event in yaml.parse(io.StringIO(text)):
-            if type(event).__name__ == "DocumentStartEvent":
-                begun += 1
-                if begun > 1:
-                    return text[: event.start_mark.index]
-            elif type(event).__name__ == "DocumentEndEvent" and begun == 1 and event.explicit:
-                return text[: event.start_mark.index]
-    except (YAMLError, ValueError, RecursionError) as err:
-        if begun > 1:
-            return text
-        raise RequorumError(f"{path}: not YAML: {' '.join(str(err).split())}") from err
-    return text
-
-
 def _load(raw: bytes, path: str) -> dict[str, Any]:
-    """The first document; the others are not kubelet's."""
-    try:
-        text = raw.decode()
-        if _is_json(text):
-            return _mapping(json.loads(text), path, "it")
-        return _mapping(plain_yaml.load(_first_document(text, path)), path, "it")
-    except (YAMLError, ValueError, RecursionError) as err:
-        raise RequorumError(f"{path}: not YAML: {' '.join(str(err).split())}") from err
+    return _mapping(document.load(raw, path, detect_json=True).root.plain(), path, "it")
 
 
 def _mapping(data: Any, path: str, what: str) -> dict[str, Any]:
@@ -308,14 +289,14 @@ def _argv(container: Mapping[str, Any], path: str) -> list[str]:
         part = container.get(key) or []
         if not isinstance(part, list):
             raise RequorumError(f"{path}: {key} must be a list")
-        words += [str(word) for word in part]
+        words += ["" if word is None else str(word) for word in part]
     return words
 
 
 def _host_paths(pod: Mapping[str, Any], path: str) -> dict[str, str]:
     """The folders of the host that a pod has, by the names of its volumes."""
     return {
-        str(row.get("name")): str(_mapping(row["hostPath"], path, "a hostPath").get("path", ""))
+        str(row.get("name")): str(_mapping(row["hostPath"], path, "a hostPath").get("path") or "")
         for row in _rows(pod, "volumes", path)
         if row.get("hostPath")
     }
@@ -333,7 +314,7 @@ def _volumes(pod: Mapping[str, Any], container: Mapping[str, Any], path: str) ->
             raise RequorumError(
                 f"{path}: the subPathExpr of {name} is not understood", hint="name its folder in hostPath"
             )
-        inside = os.path.normpath(str(row.get("mountPath", "")))
+        inside = os.path.normpath(str(row.get("mountPath") or ""))
         volumes[inside] = os.path.join(hosts[name], str(row.get("subPath") or "")).rstrip("/")
     return volumes
 
@@ -364,13 +345,3 @@ def _set_flag(container: Any, name: str, value: str) -> None:
             container[key][position] = value
     if not flags:
         container["args" if container.get("args") else "command"].append(f"--{name}={value}")
-
-
-def _indented_as(yaml: YAML, raw: bytes) -> None:
-    """Write lists as the file does: kubeadm's dashes stand below their key, others' are indented."""
-    lines = raw.decode().splitlines()
-    for above, line in itertools.pairwise(lines):
-        if above.rstrip().endswith(":") and line.lstrip().startswith("- "):
-            deeper = len(line) - len(line.lstrip()) - (len(above) - len(above.lstrip()))
-            yaml.indent(mapping=2, sequence=2 + deeper, offset=deeper)
-            return

@@ -11,6 +11,7 @@ its cluster: each has a name of its own for the file, and kubelet gets it back w
 import contextlib
 from pathlib import Path
 
+from requorum.deployments import hostfile
 from requorum.errors import RequorumError
 from requorum.hosts import files
 from requorum.hosts.connection import Connection
@@ -63,9 +64,9 @@ def _runs_of(host: Connection, manifest: Path) -> list[str]:
 
 
 def read(host: Connection, manifest: Path) -> bytes:
-    """A manifest, wherever it lies now; raises OSError."""
+    """A manifest, wherever it lies now; raises OSError or OverLimit."""
     run = fenced_by(host, manifest)
-    return host.call(files.read_file, fenced_path(manifest, run) if run else manifest)
+    return hostfile.read(host, fenced_path(manifest, run) if run else manifest)
 
 
 def fence(host: Connection, manifest: Path, run: str) -> None:

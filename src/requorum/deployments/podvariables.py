@@ -102,7 +102,7 @@ def _of_source(source: Any, about: Mapping[str, Any], node: Node, above: Variabl
     wanted = str(named.get("fieldPath", ""))
     labels = _SUBSCRIPT.fullmatch(wanted)
     if labels:
-        return str((about.get(labels.group(1)) or {}).get(labels.group(2), "")), ""
+        return str((about.get(labels.group(1)) or {}).get(labels.group(2)) or ""), ""
     of_node = {
         "metadata.name": f"{about.get('name', '')}-{node.name}" if node.name else "",
         "metadata.namespace": str(about.get("namespace") or "default"),

@@ -1,18 +1,15 @@
 """etcd's settings as flags, variables and config files say them, under the names of the flags."""
 
-import io
 import os
+import re
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any
 from urllib.parse import urlsplit
 
-from ruamel.yaml import YAML
-from ruamel.yaml.error import YAMLError
-
-from requorum import plain_yaml
+from requorum.deployments import configfile, gosyntax
 from requorum.deployments.config import MemberConfig
-from requorum.deployments.flagnames import BOOLEANS, KNOWN
+from requorum.deployments.flagnames import KNOWN, WITHOUT_VALUE
 from requorum.errors import RequorumError
 from requorum.hosts.direct import PeerTls
 
@@ -25,13 +22,15 @@ def variable_of(flag: str) -> str:
     return "ETCD_" + flag.upper().replace("-", "_")
 
 
+def flag_of(variable: str) -> str:
+    """Return ``data-dir`` for ``ETCD_DATA_DIR``; empty for a name that etcd never looks up, such as ``ETCD_data_dir``."""
+    match = re.fullmatch(r"ETCD_([A-Z0-9_]+)", variable)
+    return match[1].lower().replace("_", "-") if match else ""
+
+
 def from_variables(environment: Mapping[str, str]) -> dict[str, str]:
-    """Settings out of ETCD_* variables."""
-    return {
-        name[len("ETCD_") :].lower().replace("_", "-"): value
-        for name, value in environment.items()
-        if name.startswith("ETCD_") and name != "ETCD_"
-    }
+    """Return the settings in ETCD_* variables. etcd ignores an empty variable."""
+    return {flag: value for name, value in environment.items() if value and (flag := flag_of(name))}
 
 
 def from_flags(argv: Sequence[str]) -> dict[str, str]:
@@ -41,12 +40,13 @@ def from_flags(argv: Sequence[str]) -> dict[str, str]:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Flag:
-    """A flag: the word in which it stands, and how many words it takes."""
+    """A flag: the word in which it stands, and how many words it takes. ``incomplete``: its value is missing."""
 
     name: str
     value: str
     at: int
     count: int
+    incomplete: bool = False
 
 
 def flags_of(argv: Sequence[str]) -> list[Flag]:
@@ -59,16 +59,17 @@ def flags_of(argv: Sequence[str]) -> list[Flag]:
         word = argv[position]
         if word == "--":
             break
-        if not word.startswith("-") or not word.lstrip("-"):
+        if not word.startswith("-") or word == "-" or word.startswith("---"):
             position += 1
             continue
         name, equals, value = word.lstrip("-").partition("=")
-        takes = not equals and name not in BOOLEANS and position + 1 < len(argv)
+        takes = not equals and name not in WITHOUT_VALUE and position + 1 < len(argv)
         if takes and (name in KNOWN or not argv[position + 1].startswith("-")):
             flags.append(Flag(name=name, value=argv[position + 1], at=position, count=2))
             position += 2
             continue
-        flags.append(Flag(name=name, value=value if equals else "true", at=position, count=1))
+        incomplete = not equals and name in KNOWN and name not in WITHOUT_VALUE
+        flags.append(Flag(name=name, value=value if equals else "true", at=position, count=1, incomplete=incomplete))
         position += 1
     return flags
 
@@ -76,7 +77,8 @@ def flags_of(argv: Sequence[str]) -> list[Flag]:
 def stray_word(argv: Sequence[str]) -> str:
     """The first word of etcd's command line that is no flag and no flag's value: etcd does not start with it."""
     taken = {number for flag in flags_of(argv) for number in range(flag.at, flag.at + flag.count)}
-    return next((word for number, word in enumerate(argv) if number and number not in taken), "")
+    left = [word for number, word in enumerate(argv) if number and number not in taken]
+    return "" if not left or left == ["--"] else left[0] or '""'
 
 
 def with_flags(argv: Sequence[str], changes: Mapping[str, str]) -> list[str]:
@@ -101,7 +103,7 @@ def in_folder(values: Mapping[str, Any], folder: str, path: str) -> dict[str, An
     that etcd is started in; raises RequorumError where that is not known (``folder`` is empty, or ``~``)."""
     made = dict(values)
     if not made.get("data-dir"):
-        made["data-dir"] = f"{made.get('name') or 'default'}.etcd"
+        made["data-dir"] = f"{made.get('name', 'default')}.etcd"
     for name in _FOLDERS:
         value = made.get(name)
         if isinstance(value, str) and value and not value.startswith("/"):
@@ -115,37 +117,21 @@ def in_folder(values: Mapping[str, Any], folder: str, path: str) -> dict[str, An
 
 
 def from_yaml(raw: bytes, path: str) -> dict[str, Any]:
-    """Settings out of a config file; raises RequorumError when it is none. TLS files stand under the flags' names."""
-    try:
-        data = plain_yaml.load(raw.decode())
-    except (YAMLError, ValueError, RecursionError) as err:
-        raise RequorumError(f"{path}: not YAML: {' '.join(str(err).split())}") from err
-    if not isinstance(data, dict):
-        raise RequorumError(f"{path}: it is no etcd config file")
-    for section, prefix in (("client-transport-security", ""), ("peer-transport-security", "peer-")):
-        tls = data.pop(section, None) or {}
-        if not isinstance(tls, dict):
-            raise RequorumError(f"{path}: {section} must be a mapping")
-        data.update(
-            {f"{prefix}{name}": tls[name] for name in ("trusted-ca-file", "cert-file", "key-file") if name in tls}
-        )
-    return data
+    """Return a config file's settings under the flags' names; raises RequorumError if the data dir cannot be told.
 
-
-NUMBERS = ("quota-backend-bytes",)
-"""What etcd takes from a config file as a number only."""
-
-
-def edited_yaml(raw: bytes, changes: Mapping[str, str]) -> bytes:
-    """A config file with some values changed; comments and all else stay."""
-    yaml = YAML()
-    yaml.preserve_quotes = True
-    yaml.width = 100000
-    data = yaml.load(raw.decode())
-    data.update({name: int(value) if name in NUMBERS else value for name, value in changes.items()})
-    out = io.StringIO()
-    yaml.dump(data, out)
-    return out.getvalue().encode()
+    Any other value that etcd rejects is reported as a hazard, so that the member's disk is still surveyed.
+    """
+    values = {}
+    for entry in configfile.entries(raw, path):
+        if entry.expected and entry.name in _FOLDERS:
+            raise RequorumError(f"{path}:{entry.line}: etcd rejects this file: {entry.key} must be {entry.expected}")
+        if not entry.expected or isinstance(entry.value, str):
+            values[entry.name] = entry.value
+        elif isinstance(entry.value, list):
+            values[entry.name] = ",".join(map(str, entry.value))
+        else:
+            values[entry.name] = entry.source
+    return values
 
 
 def member_config(data: Mapping[str, Any], path: str, client: Mapping[str, str] | None = None) -> MemberConfig:
@@ -169,12 +155,12 @@ def member_config(data: Mapping[str, Any], path: str, client: Mapping[str, str] 
         name=str(name),
         data_dir=data_dir,
         wal_dir=str(wal_dir),
-        peer_urls=tuple(_list(data.get("initial-advertise-peer-urls", "http://localhost:2380"))),
+        peer_urls=tuple(_list(data.get("initial-advertise-peer-urls") or "http://localhost:2380")),
         endpoint=endpoint or "http://localhost:2379",
         initial_cluster=str(data.get("initial-cluster", "")),
         token=str(data.get("initial-cluster-token", "etcd-cluster")),
-        state=str(data.get("initial-cluster-state", "new")),
-        quota=_quota(data.get("quota-backend-bytes"), path),
+        state=str(data.get("initial-cluster-state") or "new"),
+        quota=_quota(data.get("quota-backend-bytes")),
         ca=files["ca"],
         cert=files["cert"],
         key=files["key"],
@@ -191,12 +177,13 @@ def _peer(data: Mapping[str, Any]) -> PeerTls | None:
 
 
 def _true(value: Any) -> bool:
-    return str(value).lower() in ("true", "1", "t")
+    return bool(gosyntax.boolean(str(value)))
 
 
 def _gated(value: Any) -> bool:
-    """Whether etcd 3.6's feature gates switch the check on."""
-    return any(gate.strip().lower() == "initialcorruptcheck=true" for gate in str(value or "").split(","))
+    """Return whether etcd 3.6's feature gates switch the initial corruption check on."""
+    gates = {name.strip(): state.strip() for name, _, state in (gate.partition("=") for gate in _list(value))}
+    return _true(gates.get("InitialCorruptCheck", gates.get("AllAlpha")))
 
 
 def _check_url(url: str, path: str) -> None:
@@ -208,11 +195,8 @@ def _check_url(url: str, path: str) -> None:
         raise RequorumError(f"{path}: {url!r} is no URL that a client could use")
 
 
-def _quota(value: Any, path: str) -> int:
-    try:
-        return int(value or 0) or DEFAULT_QUOTA
-    except (TypeError, ValueError) as err:
-        raise RequorumError(f"{path}: quota-backend-bytes is {value!r}, not a number") from err
+def _quota(value: Any) -> int:
+    return gosyntax.integer(str(value)) or DEFAULT_QUOTA
 
 
 def _list(value: object) -> list[str]:

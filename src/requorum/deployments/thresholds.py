@@ -9,7 +9,7 @@ from dataclasses import dataclass
 
 IMAGES, NODE = "imagefs.available", "nodefs.available"
 """kubelet's signals for the file system of the runtime's images, and for that of its own folder."""
-_EVICTION = {NODE: "10%", IMAGES: "15%"}
+DEFAULT_EVICTION = {NODE: "10%", IMAGES: "15%"}
 _COLLECTS_AT = 85
 _QUANTITY = re.compile(r"(\d{1,20}(?:\.\d{1,9})?)(?:(%)|([kKMGT])(i?))?")
 
@@ -46,11 +46,11 @@ def of(flags: Mapping[str, str], config: Mapping[str, object]) -> tuple[Threshol
     """The thresholds of a kubelet, the worst first. One hard threshold that is set switches the other defaults off."""
     hard, soft = _signals(flags, config, "Hard"), _signals(flags, config, "Soft")
     if hard is None or config.get("mergeDefaultEvictionSettings"):
-        hard = {**_EVICTION, **(hard or {})}
+        hard = {**DEFAULT_EVICTION, **(hard or {})}
     found = [
         Threshold(signal=signal, free=free, does="deletes unused images and evicts pods")
         for signal, free in (*hard.items(), *(soft or {}).items())
-        if signal in _EVICTION
+        if signal in DEFAULT_EVICTION
     ]
     high = str(flags.get("image-gc-high-threshold", config.get("imageGCHighThresholdPercent")))
     used = max(int(high), 1) if re.fullmatch("[0-9]{1,3}", high) else _COLLECTS_AT

@@ -7,7 +7,10 @@ import re
 from collections.abc import Sequence
 from pathlib import Path
 
-_SETTING = re.compile(rb"""^\s*["']?data-dir["']?\s*:\s*["']?([^"'#\n]+?)["']?\s*,?\s*(?:#.*)?$""", re.MULTILINE)
+_QUOTED = r""""(?:[^"\\]|\\.)*"|'(?:[^']|'')*'"""
+_KEY = r"""["']?(data-dir|name)["']?[ \t]*:"""
+_BLOCK_ENTRY = _KEY + r"(?:[ \t]+[&!>|]\S*)*(?:[ \t]*\n{indent})?[ \t]+(" + _QUOTED + r"|[^\s#].*)"
+_FLOW_ENTRY = r"[{,]\s*" + _KEY + r"\s*(" + _QUOTED + r"|[^,}\n]+)"
 MOST_OF_CONFIG = 1 << 20
 
 
@@ -70,10 +73,33 @@ def _as_seen(pid: int, path: str) -> str:
 def _of_config(path: str) -> str:
     try:
         with open(path, "rb") as file:
-            values = _SETTING.findall(file.read(MOST_OF_CONFIG))
+            return data_dir_in(file.read(MOST_OF_CONFIG))
     except OSError:
         return ""
-    return os.fsdecode(values[-1].strip()) if values else ""
+
+
+def data_dir_in(raw: bytes) -> str:
+    """Return the data dir in a config file; empty if it is not found.
+
+    Hosts have no YAML parser, so aliases and merges are not followed. This only supplements the search by open files.
+    """
+    text = raw.decode("utf-16" if raw[:2] in (b"\xff\xfe", b"\xfe\xff") else "utf-8", "replace").lstrip("\ufeff")
+    text = "\n".join(line for line in text.splitlines() if line.strip()[:1] not in ("", "#", "%"))
+    text = re.split(r"\n(?:---|\.\.\.)(?!\S)", re.sub(r"\A---[ \t]*(?:#.*)?\n?", "", text))[0]
+    indent = " " * (len(text) - len(text.lstrip(" ")))
+    pattern = _FLOW_ENTRY if text.lstrip().startswith("{") else "^" + indent + _BLOCK_ENTRY.format(indent=indent)
+    entries = dict(re.findall(pattern, text, re.IGNORECASE | re.MULTILINE))
+    values = {key.lower(): _scalar(value) for key, value in sorted(entries.items()) if _scalar(value)}
+    return values.get("data-dir") or (values["name"] + ".etcd" if "name" in values else "")
+
+
+def _scalar(source: str) -> str:
+    if source.startswith("'"):
+        return source[1:-1].replace("''", "'")
+    if source.startswith('"'):
+        return re.sub(r"\\(?:u([0-9a-fA-F]{4})|(.))", lambda match: match[2] or chr(int(match[1], 16)), source[1:-1])
+    value = re.split(r"\s#", source)[0].strip()
+    return "" if value in ("~", "null", "Null", "NULL") else value
 
 
 def same_paths(pid: int) -> bool:

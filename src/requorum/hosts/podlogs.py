@@ -31,15 +31,18 @@ def _written(path: Path) -> float:
         return float("-inf")
 
 
-def newest(namespace: str, pod: str, container: str) -> Path | None:
-    """The newest log of a container, whichever of its pods (a changed manifest is another one) wrote it."""
-    logs = LOGS.glob(f"{namespace}_{pod}_*/{container}/*.log")
+def newest(namespace: str, pod: str, container: str, root: str = "") -> Path | None:
+    """The newest log of a container, whichever of its pods (a changed manifest is another one) wrote it.
+
+    ``root`` is kubelet's podLogsDir, if it sets one.
+    """
+    logs = Path(root or LOGS).glob(f"{namespace}_{pod}_*/{container}/*.log")
     return max(logs, key=lambda path: (_written(path), len(path.name), path.name), default=None)
 
 
-def last_words(namespace: str, pod: str, container: str, seconds: float) -> str:
+def last_words(namespace: str, pod: str, container: str, seconds: float, root: str = "") -> str:
     """Why a container died within the last seconds, in its own words; empty when its log tells of no such end."""
-    path = newest(namespace, pod, container)
+    path = newest(namespace, pod, container, root)
     if path is None or age_of(str(path)) > seconds:
         return ""
     try:
@@ -90,12 +93,12 @@ def complaint(unit: str, pod: str, seconds: float) -> str:
     return f"kubelet cannot run {pod}: {lines[-1].rpartition(' desc = ')[2][:500]}"
 
 
-def killed(namespace: str, pod: str, container: str, seconds: float) -> str:
+def killed(namespace: str, pod: str, container: str, seconds: float, root: str = "") -> str:
     """Whether a container was ended from outside again and again in the last seconds: started anew, although its log tells
     of no failure. kubelet says nothing of a probe in its journal unless it is asked to say more (``-v 2``); each restart has
     a log of its own, by number.
     """
-    path = newest(namespace, pod, container)
+    path = newest(namespace, pod, container, root)
     if path is None or not path.stem.isdigit() or int(path.stem) < KILLS:
         return ""
     before = path.with_name(f"{int(path.stem) - 1}.log")

@@ -34,6 +34,8 @@ BEFORE = "# before: "
 STOP_SECONDS = 120.0
 _SECRET = re.compile(r"PASS|SECRET|CREDENTIAL|DISCOVERY_TOKEN")
 _USED = re.compile(r"\$\{?([A-Za-z_][A-Za-z0-9_]*)")
+_ESCAPE = re.compile(r'\\([\\"$`abfnrtv]|[0-7]{3})')
+_CONTROLS = dict(zip("abfnrtv", "\a\b\f\n\r\t\v"))
 _PROPERTIES = (
     "Id,LoadState,ActiveState,SubState,UnitFileState,FragmentPath,DropInPaths,ExecStart,Environment,EnvironmentFiles,"
     "User,MainPID,ConditionResult,Result,WorkingDirectory,RootDirectory,RootImage,UnsetEnvironment,PassEnvironment,"
@@ -123,7 +125,7 @@ def show(names: Sequence[str]) -> tuple[Unit, ...]:
 
 def _unit(name: str, block: str) -> Unit:
     lists: dict[str, list[str]] = {}
-    for line in block.splitlines():
+    for line in block.split("\n"):
         key, _, value = line.partition("=")
         lists.setdefault(key, []).append(value)
     properties = {key: values[-1] for key, values in lists.items()}
@@ -146,7 +148,7 @@ def _unit(name: str, block: str) -> Unit:
         main_pid=int(properties.get("MainPID", "0") or 0),
         condition=properties.get("ConditionResult", "") == "yes",
         result=properties.get("Result", ""),
-        drop_ins=tuple(properties.get("DropInPaths", "").split()),
+        drop_ins=tuple(_split(properties.get("DropInPaths", ""))),
         fences=tuple(dict.fromkeys(fence.run for fence in fences)),
         before=next((fence.before for fence in fences if fence.before), ""),
         program=_program(properties.get("ExecStart", "")),
@@ -176,18 +178,21 @@ def _program(value: str) -> str:
 
 def _split(value: str) -> list[str]:
     """Assignments as systemctl prints them: a word that needs it in double quotes, with a backslash before what a shell
-    would look at (shell_maybe_quote in escape.c)."""
+    would look at and C's escapes for control characters (shell_maybe_quote in escape.c)."""
     words: list[str] = []
     word, begun, quote, position = "", False, "", 0
     while position < len(value):
         char = value[position]
-        if char == "\\" and quote != "'" and value[position + 1 : position + 2] in ("\\", '"', "$", "`"):
-            word, begun, position = word + value[position + 1], True, position + 1
+        escape = _ESCAPE.match(value, position) if quote != "'" else None
+        if escape:
+            code = escape[1]
+            word += chr(int(code, 8)) if code.isdigit() else _CONTROLS.get(code, code)
+            begun, position = True, escape.end() - 1
         elif quote and char == quote:
             quote = ""
         elif not quote and char in "\"'":
             quote, begun = char, True
-        elif not quote and char.isspace():
+        elif not quote and char == " ":
             if begun:
                 words.append(word)
             word, begun = "", False

@@ -5,9 +5,10 @@ with this program, this db, or on a disk that is empty while others are not. Pur
 """
 
 from collections.abc import Sequence
+from dataclasses import replace
 from urllib.parse import urlsplit
 
-from requorum.etcd.versions import minor_of
+from requorum.etcd.versions import minor_of, numbers
 from requorum.survey.evidence import (
     DbEvidence,
     LogEvidence,
@@ -36,7 +37,7 @@ def findings(survey: Survey) -> list[Finding]:
         config = member.config
         if not isinstance(config, MemberConfig):
             continue
-        for hazard in config.hazards:
+        for hazard in _as_read_by(config, program_of(member, survey)).hazards:
             text = f"{hazard.where}: {hazard.setting}: {hazard.effect}; {hazard.remedy}"
             found.append(
                 Finding(code="hazardous-setting", level=hazard.level, subject=member.name, text=text, name=hazard.kind)
@@ -74,7 +75,7 @@ def coded_refusal(survey: Survey, members: Sequence[MemberEvidence]) -> Refusal 
         config = member.config
         if not isinstance(config, MemberConfig):
             continue
-        for hazard in config.hazards:
+        for hazard in _as_read_by(config, program_of(member, survey)).hazards:
             if hazard.refuses:
                 hint = f"{hazard.remedy} ({hazard.where}), on {member.host}, then type the command again"
                 text = f"{member.name}: {hazard.where} has {hazard.setting}: {hazard.effect}"
@@ -84,27 +85,45 @@ def coded_refusal(survey: Survey, members: Sequence[MemberEvidence]) -> Refusal 
             if setting.known_in:
                 text = (
                     f"{member.name}: etcd {version} does not start with {setting.spelled} ({setting.where}), which it does "
-                    f"not know ({_known_to(setting.known_in)})"
+                    f"not know ({_known_to(setting, version)})"
                 )
                 hint = f"take it out there, or bring a version that knows it, on {member.host}, then type the command again"
                 return Refusal(code="unknown-flag", text=text, hint=hint)
     return None
 
 
+def is_unknown_to(setting: Setting, version: str) -> bool:
+    """Return whether an etcd version certainly lacks a setting."""
+    minor = minor_of(version)
+    return minor in KNOWN_MINORS and (minor not in setting.known_in or bool(_added_later(setting, version)))
+
+
+def _added_later(setting: Setting, version: str) -> str:
+    """Return the later patch release of ``version`` that added a setting; empty if there is none, or no patch number."""
+    own = numbers(version)
+    return next((new for new in setting.added_in if own[:2] == numbers(new)[:2] < own < numbers(new)), "")
+
+
+def _as_read_by(config: MemberConfig, version: str) -> MemberConfig:
+    """Drop the hazards about invalid values of settings that this version never reads."""
+    unread = {setting.name for setting in config.settings if setting.known_in and is_unknown_to(setting, version)}
+    return replace(config, hazards=tuple(hazard for hazard in config.hazards if hazard.flag not in unread))
+
+
 def _not_defined(config: MemberConfig, version: str) -> list[Setting]:
     """The flags and feature gates that a version does not know: it refuses to start with one."""
-    minor = minor_of(version)
-    if minor not in KNOWN_MINORS:
-        return []
-    gates = minor not in ("3.4", "3.5")  # before that, the setting itself is unknown
+    gates = minor_of(version) not in ("3.4", "3.5")  # before that, the setting itself is unknown
     return [
         setting
         for setting in config.settings
-        if minor not in setting.known_in and (setting.by == "flag" or (setting.by == "gate" and gates))
+        if is_unknown_to(setting, version) and (setting.by == "flag" or (setting.by == "gate" and gates))
     ]
 
 
-def _known_to(minors: Sequence[str]) -> str:
+def _known_to(setting: Setting, version: str) -> str:
+    if release := _added_later(setting, version):
+        return f"etcd {release} added it"
+    minors = setting.known_in
     return (
         f"etcd {', '.join(minors)} {'does' if len(minors) == 1 else 'do'}" if minors else "no version known here does"
     )
@@ -112,24 +131,20 @@ def _known_to(minors: Sequence[str]) -> str:
 
 def _unknown(member: MemberEvidence, config: MemberConfig, survey: Survey) -> list[Finding]:
     version = program_of(member, survey)
-    minor = minor_of(version)
     found = [
         Finding(
             code="unknown-flag",
             level="danger",
             subject=member.name,
             text=f"{setting.where}: etcd {version} does not know {setting.spelled} and does not start with it "
-            f"({_known_to(setting.known_in)})",
+            f"({_known_to(setting, version)})",
         )
         for setting in _not_defined(config, version)
     ]
     passed_over = [
         f"{setting.spelled.partition('=')[0].rstrip(':')} ({setting.where})"
         for setting in config.settings
-        if setting.by in ("variable", "key")
-        and setting.known_in
-        and minor in KNOWN_MINORS
-        and minor not in setting.known_in
+        if setting.by in ("variable", "key") and setting.known_in and is_unknown_to(setting, version)
     ]
     if passed_over:
         text = f"etcd {version} passes over settings that it does not know: {', '.join(passed_over)}"

@@ -6,12 +6,12 @@ and the unit makes its own anew. Nothing of etcd's lies in it, else it would hav
 """
 
 import contextlib
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from pathlib import Path
 
-from requorum.deployments import reach, settings
+from requorum.deployments import configfile, hostfile, reach, settings
 from requorum.deployments.config import MemberConfig
-from requorum.deployments.container import reading, restarts
+from requorum.deployments.container import envlist, reading, restarts
 from requorum.deployments.container.values import ContainerDeployment
 from requorum.deployments.systemd import acts as systemd
 from requorum.deployments.systemd import unitwords
@@ -63,15 +63,9 @@ def amend(host: Connection, deployment: ContainerDeployment, run: str, changes: 
     """Change settings for the next start; originals stay set aside."""
     service = deployment.service
     if changes and service.config:
-        _rewrite(host, Path(service.config), run, lambda raw: settings.edited_yaml(raw, changes))
+        hostfile.rewrite(host, service.config, run, lambda raw: configfile.edited(raw, changes, service.config))
     elif changes:
         _change(host, deployment, run, changes)
-
-
-def _rewrite(host: Connection, path: Path, run: str, change: Callable[[bytes], bytes]) -> None:
-    host.call(files.keep_aside, path, run)
-    kept = files.aside(path, run)
-    host.call(files.write_like, path, change(host.call(files.read_file, kept)), kept)
 
 
 def _change(host: Connection, deployment: ContainerDeployment, run: str, changes: Mapping[str, str]) -> None:
@@ -88,7 +82,8 @@ def _change(host: Connection, deployment: ContainerDeployment, run: str, changes
     env_files, by_option = reading.env_files(deployment), {variable.partition("=")[0] for variable in made.all("env")}
     in_file = {name: value for name, value in variables.items() if env_files and name not in fixed.keys() | by_option}
     if in_file:
-        _rewrite(host, Path(env_files[-1]), run, lambda raw: reading.edited(raw.decode(), in_file).encode())
+        path, engine = env_files[-1], Path(made.engine[0]).name
+        hostfile.rewrite(host, path, run, lambda raw: envlist.edited(raw, in_file, engine, path))
     made = made.with_variables({name: value for name, value in variables.items() if name not in fixed | in_file})
     if made != deployment.run:
         host.call(files.keep_aside, systemd.settings_path(service), run)

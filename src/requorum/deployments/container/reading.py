@@ -10,22 +10,20 @@ import posixpath
 import re
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
-from pathlib import Path
 from typing import Any
 
-from requorum.deployments import command, settings
+from requorum.deployments import command, hostfile, settings
 from requorum.deployments.config import MemberConfig
-from requorum.deployments.container import options, restarts
+from requorum.deployments.container import envlist, options, restarts
 from requorum.deployments.container.values import ContainerDeployment, Run
 from requorum.deployments.systemd import unitfile, unitsettings, unitwords
 from requorum.deployments.systemd.unitsettings import Started
 from requorum.deployments.systemd.values import SystemdDeployment
 from requorum.errors import RequorumError
-from requorum.hosts import files, programs
+from requorum.hosts import programs
 from requorum.hosts.connection import Connection
 
 ENGINE_SECONDS = 30.0
-_SCRIPT_BYTES = 1 << 16
 _AWAY = ("DOCKER_HOST", "DOCKER_CONTEXT", "CONTAINER_HOST", "CONTAINER_CONNECTION")
 _BY_DIRS = "give the data dirs as they lie on the hosts: requorum survey DIR DIR DIR, then requorum rebuild DIR DIR DIR -o FILE"
 _CLIENT = ("ETCDCTL_CACERT", "ETCDCTL_CERT", "ETCDCTL_KEY")
@@ -37,7 +35,7 @@ def inside(host: Connection, unit: SystemdDeployment) -> SystemdDeployment | Con
     if not unit.starts_container:
         return unit
     try:
-        variables, _ = unitsettings.environment(host, unit)
+        variables = unitsettings.environment(host, unit).variables
         words, where = _engine_line(host, unit, variables)
         return _found(host, unit, options.read(words, where), where, variables) if words else unit
     except RequorumError as err:
@@ -52,9 +50,7 @@ def _engine_line(host: Connection, unit: SystemdDeployment, variables: Mapping[s
         words = command.plain(words[2], words[0], where) if len(words) == 3 else []
     elif os.path.basename(words[0]) not in command.ENGINES:
         where = words[0]
-        words = _of_script(
-            host.call(files.read_begin, Path(where), _SCRIPT_BYTES).decode(errors="replace"), words, where
-        )
+        words = _of_script(hostfile.read(host, where).decode(errors="replace"), words, where)
     words = words[1:] if words[:1] == ["exec"] else words
     return (words, where) if words and os.path.basename(words[0]) in options.ENGINES else ([], where)
 
@@ -155,18 +151,20 @@ def started(host: Connection, deployment: ContainerDeployment) -> Started:
     """What the container starts, with the variables that it gets: those of its image, of env files, of its options."""
     values = dict(deployment.variables)
     places = dict.fromkeys(values, f"image {deployment.image}")
-    theirs, _ = unitsettings.environment(host, deployment.service)
+    engine, lines = os.path.basename(deployment.run.engine[0]), []
     for path in env_files(deployment):
         try:
-            text = host.call(files.read_file, Path(path)).decode()
-        except (OSError, UnicodeDecodeError) as err:
-            raise RequorumError(f"{path}: {getattr(err, 'strerror', None) or err}") from err
-        for number, line in assignments(text):
-            _set(line, values, theirs)
-            places[line.partition("=")[0]] = f"{path}:{number}"
-    for line in deployment.run.all("env"):
-        _set(line, values, theirs)
-        places[line.partition("=")[0]] = deployment.run_at
+            raw = hostfile.read(host, path)
+        except OSError as err:
+            raise RequorumError(f"{path}: {err.strerror}") from err
+        lines += [(f"{path}:{number}", line) for number, line in envlist.assignments(raw, engine, path)]
+    lines += [(deployment.run_at, line) for line in deployment.run.all("env")]
+    inherits = any("=" not in line for _, line in lines)
+    inherited = unitsettings.environment(host, deployment.service).variables if inherits else {}
+    for where, line in lines:
+        assigned = envlist.resolve(line, engine, inherited)
+        values.update(assigned)
+        places.update(dict.fromkeys(assigned, where))
     for name in _CLIENT:  # the host's own etcdctl may read the same file
         if values.get(name) and not any(values[name].startswith(f"{target}/") for target, _ in deployment.mounts):
             del values[name]
@@ -174,36 +172,9 @@ def started(host: Connection, deployment: ContainerDeployment) -> Started:
     return Started(command=own, variables={**values, **own.environment}, places=places)
 
 
-def _set(line: str, values: dict[str, str], theirs: Mapping[str, str]) -> None:
-    """An assignment; of a name alone the engine takes the value from its own environment."""
-    name, equals, value = line.partition("=")
-    if equals:
-        values[name] = value
-    elif name in theirs:
-        values[name] = theirs[name]
-
-
 def env_files(deployment: ContainerDeployment) -> list[str]:
     """The container's env files, in the order in which they count."""
     return [unitfile.within(deployment.service.working_dir, path) for path in deployment.run.all("env-file")]
-
-
-def assignments(text: str) -> list[tuple[int, str]]:
-    """The lines of an engine's env file that set something, by their numbers: nothing in them is quoted."""
-    lines = ((number, line.lstrip()) for number, line in enumerate(text.splitlines(), 1))
-    return [(number, line) for number, line in lines if line and not line.startswith("#")]
-
-
-def edited(text: str, changes: Mapping[str, str]) -> str:
-    """An engine's env file with some variables changed: the last line of each counts, and what has none is put at the end."""
-    lines = text.splitlines()
-    for name, value in changes.items():
-        numbers = [number - 1 for number, line in assignments(text) if line.partition("=")[0] == name]
-        if numbers:
-            lines[numbers[-1]] = f"{name}={value}"
-        else:
-            lines.append(f"{name}={value}")
-    return "\n".join(lines) + "\n"
 
 
 def read_config(host: Connection, deployment: ContainerDeployment) -> MemberConfig:

@@ -10,7 +10,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from pathlib import Path
 
-from requorum.deployments import hazards, reach, settings
+from requorum.deployments import configfile, hazards, hostfile, reach, settings
 from requorum.deployments.config import MemberConfig
 from requorum.deployments.process.values import NamedProcess, ProcessDeployment
 from requorum.errors import RequorumError
@@ -38,8 +38,8 @@ def fenced_by(host: Connection, deployment: ProcessDeployment) -> str:
 
 def _fence_lines(host: Connection, config: Path) -> tuple[str, str]:
     try:
-        lines = host.call(files.read_file, config).decode().splitlines()
-    except (OSError, UnicodeDecodeError):
+        lines = hostfile.decode(hostfile.read(host, config)).splitlines()
+    except (OSError, hostfile.OverLimit):
         return "", ""
     if len(lines) < 2 or not lines[0].startswith(FENCE_MARK):
         return "", ""
@@ -64,14 +64,14 @@ def read_config(host: Connection, deployment: ProcessDeployment) -> MemberConfig
     """The member's configuration; raises RequorumError when the file cannot be read or lacks what is needed."""
     path = own_config(host, deployment)
     try:
-        raw = host.call(files.read_file, path)
+        raw = hostfile.read(host, path)
     except OSError as err:
         raise RequorumError(f"{path}: {err.strerror}") from err
     values = settings.from_yaml(raw, str(path))
     if values.get("data-dir"):  # a supervisor may start it anywhere
         values = settings.in_folder(values, "", str(path))
     config = settings.member_config(values, str(path))
-    return hazards.inspected(config, hazards.of_config_file(raw.decode(errors="replace"), str(path)))
+    return hazards.inspected(config, hazards.of_config_file(hostfile.decode(raw), str(path)))
 
 
 def prepare(_: Connection, __: ProcessDeployment) -> None:
@@ -130,7 +130,7 @@ def lift(
     The original stays set aside for a rollback.
     """
     aside = set_aside_path(deployment, run)
-    raw = settings.edited_yaml(host.call(files.read_file, aside), changes)
+    raw = configfile.edited(hostfile.read(host, aside), changes, str(aside))
     _mark_log(host, deployment)
     host.call(files.write_like, deployment.config_file, raw, aside)
 

@@ -6,11 +6,12 @@ signal to its process: that needs no runtime that answers. What must change befo
 manifest, and the manifest returns only once the data is in place: kubelet would make an empty folder otherwise.
 """
 
+import codecs
 import time
 from collections.abc import Collection, Mapping, Sequence
 from pathlib import Path
 
-from requorum.deployments import hazards, kubelet, manifest, parked, reach, settings
+from requorum.deployments import hazards, hostfile, kubelet, manifest, parked, reach, settings
 from requorum.deployments.config import MemberConfig
 from requorum.deployments.podvariables import Node
 from requorum.deployments.staticpod.values import NamedPod, StaticPodDeployment
@@ -19,6 +20,8 @@ from requorum.hosts import containers, files, net, podlogs, processes, units
 from requorum.hosts.connection import Connection
 
 USUAL = "etcd.yaml"
+KUBELET_MAX_BYTES = 10 << 20
+"""kubelet ignores larger manifests."""
 GONE_SECONDS = 60.0
 """So long kubelet may take to end a pod whose manifest is gone; its grace period is 30 s."""
 RUNTIMES = {"crio": "crio.service", "cri-dockerd": "cri-docker.service"}
@@ -42,17 +45,16 @@ def find(host: Connection, named: NamedPod) -> StaticPodDeployment | None:
     folder = Path(named.manifest).parent if named.manifest else local.folder
     pods, odd = {}, {}
     for name in parked.names(host, folder):
-        path = folder / name
+        path, raw = folder / name, None
         try:
             raw = parked.read(host, path)
-        except OSError:
-            if name == USUAL:
+            pod = manifest.read(raw, str(path), node)
+        except (OSError, hostfile.OverLimit) as err:
+            if name == USUAL or (isinstance(err, hostfile.OverLimit) and _may_be_manifest(host, path)):
                 raise
             continue
-        try:
-            pod = manifest.read(raw, str(path), node)
         except RequorumError as err:
-            if name == USUAL:
+            if name == USUAL or raw is None:
                 raise
             if seen := manifest.sight(raw, str(path)):
                 odd[path] = (seen, err)
@@ -62,6 +64,8 @@ def find(host: Connection, named: NamedPod) -> StaticPodDeployment | None:
     if not pods:
         if odd:
             raise odd[min(odd)][1]
+        if local.fault:
+            raise RequorumError(local.fault, hint="fix the file and rerun the command")
         return None
     if not local.unit.there:
         raise RequorumError(f"{host.name}: there is no {kubelet.UNIT} that would run {min(pods)}")
@@ -85,7 +89,16 @@ def find(host: Connection, named: NamedPod) -> StaticPodDeployment | None:
         fenced_by=parked.fenced_by(host, own),
         node=local.node,
         node_ip=local.node_ip,
+        logs=local.logs,
     )
+
+
+def _may_be_manifest(host: Connection, path: Path) -> bool:
+    """Return whether kubelet might run a file that exceeds our limits. A stray snapshot or archive is not text."""
+    if host.call(files.size_if_there, path) > KUBELET_MAX_BYTES:
+        return False
+    begin = host.call(files.read_begin, path, 512)
+    return b"\0" not in begin or begin.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE))
 
 
 def _same_data(pod: manifest.EtcdPod, other: manifest.EtcdPod) -> bool:
@@ -197,10 +210,12 @@ def prove_fence(host: Connection, deployment: StaticPodDeployment, _: Path, fold
 def _runs(host: Connection, path: Path, deployment: StaticPodDeployment, data_dir: str) -> bool:
     """Whether kubelet would run this member, or its copy, from a file in its folder: also where it is not understood how."""
     try:
-        raw = host.call(files.read_file, path)
+        raw = hostfile.read(host, path)
+        seen = manifest.sight(raw, str(path))
+    except hostfile.OverLimit:
+        return _may_be_manifest(host, path)
     except OSError:
         return str(path) in deployment.manifests
-    seen = manifest.sight(raw, str(path))
     if seen is None:
         return False
     if f"{seen.name}-" == deployment.pod[: len(seen.name) + 1]:
@@ -243,7 +258,7 @@ def lift(
     """
     own, *copies = (Path(path) for path in deployment.manifests)
     kept = parked.kept_path(own, run)
-    raw = host.call(files.read_file, kept) if host.call(files.there, kept) else parked.read(host, own)
+    raw = hostfile.read(host, kept) if host.call(files.there, kept) else parked.read(host, own)
     for path in copies:
         parked.keep(host, path, run)
     parked.replace(host, own, run, manifest.edited(raw, changes, str(own), _node(deployment)))
@@ -305,7 +320,7 @@ def wake_runtime(host: Connection, socket: str) -> None:
 def fault_of_start(host: Connection, deployment: StaticPodDeployment) -> str:
     """Why the pod could not start, as far as that can be told before anything is moved; empty when nothing speaks
     against it."""
-    if fault := kubelet.held(host, Path(deployment.manifest), deployment.fenced_by):
+    if fault := kubelet.held(host, Path(deployment.manifest), deployment.fenced_by) or kubelet.read(host).fault:
         return fault
     wake_runtime(host, deployment.socket)
     config = read_config(host, deployment)
@@ -324,7 +339,7 @@ def dead(host: Connection, deployment: StaticPodDeployment, folders: Sequence[Pa
     names = (deployment.namespace, deployment.pod, deployment.container)
     running = host.call(processes.holders_of, list(folders))
     steady = any(host.call(processes.age_of, holder.pid) > STEADY_SECONDS for holder in running)
-    if age > PROBED_SECONDS and not steady and (reason := host.call(podlogs.killed, *names, age)):
+    if age > PROBED_SECONDS and not steady and (reason := host.call(podlogs.killed, *names, age, deployment.logs)):
         return reason
     if running:
         return ""
@@ -334,7 +349,7 @@ def dead(host: Connection, deployment: StaticPodDeployment, folders: Sequence[Pa
         if tries_again and min(age, host.call(processes.age_of, 1)) < LATE_SECONDS:
             return ""
         return f"{kubelet.UNIT} is {unit.active} ({unit.sub}): {words}"
-    reason = host.call(podlogs.last_words, *names, age)
+    reason = host.call(podlogs.last_words, *names, age, deployment.logs)
     if reason or age < LATE_SECONDS:
         return reason
     return host.call(podlogs.complaint, kubelet.UNIT, deployment.pod, age)
@@ -346,7 +361,8 @@ def hindrance(host: Connection, deployment: StaticPodDeployment) -> str:
         return ""
     (unit,) = host.call(units.show, [kubelet.UNIT])
     if not unit.main_pid:
-        return f"{kubelet.UNIT}, which would run it, is {unit.active} ({unit.sub})"
+        fault = kubelet.of_unit(host, unit).fault
+        return f"{kubelet.UNIT}, which would run it, is {unit.active} ({unit.sub})" + (f"; {fault}" if fault else "")
     age = host.call(processes.age_of, unit.main_pid)
     return host.call(podlogs.complaint, kubelet.UNIT, deployment.pod, min(age, RECENTLY_SECONDS))
 
@@ -360,7 +376,11 @@ def remove_set_aside(host: Connection, deployment: StaticPodDeployment, run: str
 def own_log(host: Connection, deployment: StaticPodDeployment, lines: int) -> dict[str, str]:
     """The end of what etcd and kubelet wrote."""
     logs = {"kubelet.log": host.call(units.log, kubelet.UNIT, lines)}
-    path = None if host.bare else host.call(podlogs.newest, deployment.namespace, deployment.pod, deployment.container)
+    path = (
+        None
+        if host.bare
+        else host.call(podlogs.newest, deployment.namespace, deployment.pod, deployment.container, deployment.logs)
+    )
     if path is not None:
         logs["etcd.log"] = host.call(podlogs.end_of, path)
     return logs

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
 from typing import ClassVar, Literal
 
@@ -39,7 +39,7 @@ class StaticPodDeployment:
     run, too. ``pod``, ``namespace`` and ``container`` are its names in the runtime, whose ``socket`` kubelet talks to.
     ``wanted``: kubelet ran, or was to run at
     boot, before anybody fenced it. ``fenced_by`` is the run that had fenced it when it was found. ``node`` is the name that
-    kubelet has, ``node_ip`` the address that it was given, if any.
+    kubelet has, ``node_ip`` the address that it was given, if any. ``logs`` is its podLogsDir, empty for the default.
     """
 
     manifests: tuple[str, ...] = ()
@@ -53,6 +53,7 @@ class StaticPodDeployment:
     fenced_by: str = ""
     node: str = ""
     node_ip: str = ""
+    logs: str = field(default="", compare=False)  # older plans lack it
     kind: Literal["static-pod"] = "static-pod"
 
     supervised: ClassVar[bool] = True
@@ -66,7 +67,7 @@ class StaticPodDeployment:
 
     @property
     def written_to(self) -> tuple[str, ...]:
-        return ("pod", self.namespace, self.pod, self.container) if self.container else ()
+        return ("pod", self.namespace, self.pod, self.container, self.logs) if self.container else ()
 
     @property
     def sealed_by(self) -> str:

@@ -7,7 +7,7 @@ said: in the env file that sets it, in the config file, or, for flags of ExecSta
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 
-from requorum.deployments import envfile, reach, settings
+from requorum.deployments import configfile, envfile, hostfile, reach, settings
 from requorum.deployments.config import MemberConfig
 from requorum.deployments.systemd import unitsettings, unitwords
 from requorum.deployments.systemd.unitsettings import Started
@@ -75,10 +75,7 @@ def lift(
 def amend(host: Connection, deployment: SystemdDeployment, run: str, changes: Mapping[str, str]) -> None:
     """Change settings for the next start; originals stay set aside."""
     if changes and deployment.config:
-        path = Path(deployment.config)
-        host.call(files.keep_aside, path, run)
-        raw = settings.edited_yaml(host.call(files.read_file, files.aside(path, run)), changes)
-        host.call(files.write_like, path, raw, files.aside(path, run))
+        hostfile.rewrite(host, deployment.config, run, lambda raw: configfile.edited(raw, changes, deployment.config))
     elif changes:
         _change(host, deployment, run, changes)
 
@@ -109,11 +106,13 @@ def _change(host: Connection, deployment: SystemdDeployment, run: str, changes: 
     by_variable.update(in_words)
     lines = [f"# requorum run {run}", "[Service]"]
     if by_variable and (path := _env_file_with(host, deployment, set(by_variable))):
-        host.call(files.keep_aside, path, run)
-        text = host.call(files.read_file, files.aside(path, run)).decode()
-        host.call(files.write_like, path, envfile.edited(text, by_variable).encode(), files.aside(path, run))
+        hostfile.rewrite(
+            host, path, run, lambda raw: hostfile.encode(envfile.edited(hostfile.decode(raw), by_variable))
+        )
     elif by_variable:
-        lines += [f"Environment={unitwords.quoted(f'{name}={value}')}" for name, value in by_variable.items()]
+        lines += [
+            f"Environment={unitwords.quoted(f'{name}={value}', literal=False)}" for name, value in by_variable.items()
+        ]
     if by_flag or fixed:
         plain = not own.wrapped and deployment.expands and set(by_flag) <= set(settings.from_flags(deployment.argv))
         words = (
@@ -151,8 +150,8 @@ def _env_file_with(host: Connection, deployment: SystemdDeployment, names: set[s
         if units.is_for_now(path):
             continue
         try:
-            parsed.append((path, envfile.parse(host.call(files.read_file, path).decode())))
-        except OSError:
+            parsed.append((path, envfile.parse(envfile.read(host, str(path)))))
+        except (OSError, envfile.Rejected):
             continue
     return next((path for path, variables in parsed if names & set(variables)), parsed[0][0] if parsed else None)
 
@@ -175,7 +174,7 @@ def put_back(host: Connection, deployment: SystemdDeployment, run: str, holder: 
     drop_in = settings_path(deployment)
     if host.call(files.there, files.aside(drop_in, run)):
         host.call(files.put_back, drop_in, run)
-    elif host.call(files.there, drop_in) and f"run {run}" in host.call(files.read_file, drop_in).decode():
+    elif host.call(files.there, drop_in) and f"run {run}" in hostfile.decode(hostfile.read(host, drop_in)):
         host.call(units.settle, deployment.unit, "")
     if holder:
         fence(host, deployment, holder)

@@ -5,20 +5,23 @@
 
 import os
 import re
-from collections.abc import Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
-from pathlib import Path
 
+from requorum.deployments import hostfile
 from requorum.deployments.command import SHELLS
 from requorum.deployments.systemd import unitwords
 from requorum.errors import RequorumError
-from requorum.hosts import files
 from requorum.hosts.connection import Connection
 from requorum.hosts.units import Unit
 
 _PREFIXES = "@-:+!|"
-_SECTION = re.compile(r"\[(\w+)\]")
-_SPECIFIER = re.compile(r"%(.)")
+_SECTION = re.compile(r"\[(.*)\]")
+_LINE_END = re.compile(r"(?:\r\n?|\n\r?)\0?|\0")
+_BLANK = " \t"
+_UNKNOWN = "\0"
+"""Stands for a specifier whose value only systemd knows, such as the host name."""
+_SPECIFIER = re.compile(r"%([%A-Za-z0-9])")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -46,7 +49,7 @@ def lines_of(host: Connection, unit: Unit) -> tuple[Line, ...]:
     lines: list[Line] = []
     for path in (unit.fragment, *unit.drop_ins):
         try:
-            text = host.call(files.read_file, Path(path)).decode(errors="replace") if path else ""
+            text = hostfile.decode(hostfile.read(host, path)) if path else ""
         except OSError:
             continue
         lines += assignments(text, path)
@@ -56,23 +59,34 @@ def lines_of(host: Connection, unit: Unit) -> tuple[Line, ...]:
 def assignments(text: str, path: str) -> list[Line]:
     """The assignments of one file in [Service]."""
     lines: list[Line] = []
-    section, held, begun = "", "", 0
-    for number, raw in enumerate(text.splitlines(), 1):
-        line = raw.strip()
-        if line[:1] in ("#", ";") or (not line and not held):
-            continue  # also between two lines of one value
-        begun = begun or number
-        if line.endswith("\\"):
-            held += line[:-1] + " "
-            continue
-        whole, where = (held + line).strip(), f"{path}:{begun}"
-        held, begun = "", 0
-        if match := _SECTION.fullmatch(whole):
+    section = ""
+    for number, line in _logical_lines(text):
+        if match := _SECTION.fullmatch(line):
             section = match.group(1)
-        elif section == "Service" and "=" in whole:
-            key, _, value = whole.partition("=")
-            lines.append(Line(key=key.strip(), value=value.strip(), where=where))
+        elif section == "Service" and "=" in line:
+            key, _, value = line.partition("=")
+            lines.append(Line(key=key.strip(_BLANK), value=value.strip(_BLANK), where=f"{path}:{number}"))
     return lines
+
+
+def _logical_lines(text: str) -> Iterator[tuple[int, str]]:
+    """Yield each line's number and text. An unescaped backslash at its very end continues it, also across comments."""
+    parts: list[str] = []
+    first = 0
+    for number, line in enumerate([*_LINE_END.split(text.removeprefix("\ufeff")), ""], 1):
+        if line.lstrip(_BLANK).startswith(("#", ";")):
+            continue
+        first = first or number
+        if (len(line) - len(line.rstrip("\\"))) % 2:
+            parts.append(line[:-1])
+        else:
+            yield first, " ".join([*parts, line]).strip(_BLANK)
+            parts, first = [], 0
+
+
+def without_unset(variables: Mapping[str, str], unset: Sequence[str]) -> dict[str, str]:
+    """Apply ``UnsetEnvironment=``, which lists names and exact assignments."""
+    return {name: value for name, value in variables.items() if name not in unset and f"{name}={value}" not in unset}
 
 
 def where_set(lines: Sequence[Line], variable: str) -> str:
@@ -113,14 +127,27 @@ def command(unit: Unit, lines: Sequence[Line]) -> Command:
     )
     words = _words(line, unit)
     own = words[1:] if "@" in marks else words
-    if own and " ".join(" ".join(own[1:]).split()) == " ".join(unit.argv[1:]):
-        return Command(words=(shown[0], *own[1:]), where=made.where, prefix=made.prefix, expands=made.expands)
+    if own and (arguments := _confirmed(own[1:], unit.argv[1:])) is not None:
+        return Command(words=(shown[0], *arguments), where=made.where, prefix=made.prefix, expands=made.expands)
     if not set(line) & set("'\"\\"):
         return made  # without quotes nothing can be told apart wrongly
     raise RequorumError(
         f"{made.where}: it cannot be told for certain which words systemd makes of {raw!r}",
         hint="systemctl daemon-reload, where the file was changed since; or write it without quotes and specifiers",
     )
+
+
+def _confirmed(words: Sequence[str], shown: Sequence[str]) -> list[str] | None:
+    """Return the file's ``words`` with specifiers taken from what systemd has ``shown``; None if the two disagree."""
+    pieces = " ".join(words).split()
+    if len(pieces) != len(shown):
+        return None
+    for piece, actual in zip(pieces, shown, strict=True):
+        fixed = piece.split(_UNKNOWN)
+        if piece != actual and not (len(fixed) > 1 and actual.startswith(fixed[0]) and actual.endswith(fixed[-1])):
+            return None
+    remaining = iter(shown)
+    return [re.sub(r"\S+", lambda _: next(remaining), word) for word in words]
 
 
 def _with_script(shown: list[str]) -> list[str]:
@@ -149,9 +176,9 @@ def _words(line: str, unit: Unit) -> list[str]:
         "E": "/etc",
     }
     try:
-        words = unitwords.split(line, escapes=True)
-        return [_SPECIFIER.sub(lambda match: known[match.group(1)], word) for word in words]
-    except (ValueError, KeyError):
+        words = unitwords.split(re.sub(r"(?<!\S)\\;(?!\S)", ";", line), escapes=True, keep_unknown=True)
+        return [_SPECIFIER.sub(lambda match: known.get(match.group(1), _UNKNOWN), word) for word in words]
+    except ValueError:
         return []
 
 

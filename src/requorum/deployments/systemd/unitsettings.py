@@ -7,14 +7,15 @@ import re
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, replace
 from pathlib import Path
+from typing import NamedTuple
 
-from requorum.deployments import command, envfile, hazards, settings
+from requorum.deployments import command, envfile, hazards, hostfile, settings
 from requorum.deployments.command import Command
-from requorum.deployments.config import MemberConfig
+from requorum.deployments.config import Hazard, MemberConfig
 from requorum.deployments.systemd import unitfile, unitwords
 from requorum.deployments.systemd.values import SystemdDeployment
 from requorum.errors import RequorumError
-from requorum.hosts import files
+from requorum.hosts import files, units
 from requorum.hosts.connection import Connection
 from requorum.hosts.units import Unit
 
@@ -73,6 +74,15 @@ class Started:
     command: Command
     variables: Mapping[str, str]
     places: Mapping[str, str]
+    skipped: tuple[envfile.Rejected, ...] = ()
+
+
+class Environment(NamedTuple):
+    """A unit's variables, the place of each, and the errors of the optional env files that systemd skips."""
+
+    variables: dict[str, str]
+    places: dict[str, str]
+    skipped: tuple[envfile.Rejected, ...]
 
 
 def understood(host: Connection, deployment: SystemdDeployment) -> Started:
@@ -81,14 +91,14 @@ def understood(host: Connection, deployment: SystemdDeployment) -> Started:
         message, _, hint = deployment.odd.partition("\n")
         raise RequorumError(message, hint=hint or "set that directly in its unit or env file")
     command.refuse_container(deployment.argv, deployment.exec_at)
-    variables, places = environment(host, deployment)
+    variables, places, skipped = environment(host, deployment)
     words = unitwords.expanded(deployment.argv, variables) if deployment.expands else list(deployment.argv)
     _must_be_program(host, words[0] if words else "", deployment)
     own = command.understood(words, deployment.exec_at)
     if own.wrapped:
         _must_be_program(host, own.argv[0], deployment)
     places.update(dict.fromkeys(own.environment, deployment.exec_at))
-    return Started(command=own, variables={**variables, **own.environment}, places=places)
+    return Started(command=own, variables={**variables, **own.environment}, places=places, skipped=skipped)
 
 
 def _must_be_program(host: Connection, path: str, deployment: SystemdDeployment) -> None:
@@ -109,35 +119,34 @@ def _must_be_program(host: Connection, path: str, deployment: SystemdDeployment)
     )
 
 
-def environment(host: Connection, deployment: SystemdDeployment) -> tuple[dict[str, str], dict[str, str]]:
+def environment(host: Connection, deployment: SystemdDeployment) -> Environment:
     """The variables that the unit starts with, and where each stands: files count more than Environment=, later ones more
     than earlier ones, and UnsetEnvironment= more than both."""
     variables = dict(deployment.environment)
     places = dict.fromkeys(variables, f"Environment of {deployment.unit}")
     places.update({name: where for name, where in deployment.variables_at if name in variables})
-    for path in (file.lstrip("-") for file in deployment.env_files):
+    skipped = []
+    for named in deployment.env_files:
+        path = named.lstrip("-")
+        optional = path != named or path in deployment.optional or units.is_for_now(Path(path))
         if set(path) & set("*?["):
             raise RequorumError(
                 f"{deployment.unit}: EnvironmentFile={path} names files by a pattern", hint="name each of them"
             )
         try:
-            text = host.call(files.read_file, Path(path)).decode()
-        except FileNotFoundError:
+            text = envfile.read(host, path)
+        except envfile.Rejected as err:
+            if not optional:
+                raise
+            skipped.append(err)
             continue
-        except (OSError, UnicodeDecodeError) as err:
-            raise RequorumError(f"{path}: {getattr(err, 'strerror', None) or err}") from err
-        if at := envfile.doubtful_line(text):
-            raise RequorumError(
-                f"{path}:{at}: a comment that ends in a backslash: whether the next line counts depends on systemd's version",
-                hint="take the backslash away",
-            )
+        except OSError as err:
+            if optional and isinstance(err, FileNotFoundError):
+                continue
+            raise RequorumError(f"{path}: {err.strerror}", hint=f"{deployment.unit} needs this env file") from err
         variables.update(envfile.parse(text))
         places.update({name: f"{path}:{number}" for name, number in envfile.lines(text).items()})
-    for variable in deployment.unset:
-        name, equals, value = variable.partition("=")
-        if name in variables and (not equals or variables[name] == value):
-            del variables[name]
-    return variables, places
+    return Environment(unitfile.without_unset(variables, deployment.unset), places, tuple(skipped))
 
 
 def read_config(host: Connection, deployment: SystemdDeployment) -> MemberConfig:
@@ -167,24 +176,38 @@ def config_of(
     if config:
         config = on_host(unitfile.within(deployment.working_dir, config))
         try:
-            raw = host.call(files.read_file, Path(config))
+            raw = hostfile.read(host, config)
         except OSError as err:
             raise RequorumError(f"{config}: {err.strerror}") from err
         values, path = settings.from_yaml(raw, config), config
         made = [replace(entry, counts=False) for entry in (*by_variables, *flags)]
-        made += hazards.of_config_file(raw.decode(errors="replace"), config)
+        made += hazards.of_config_file(hostfile.decode(raw), config)
     else:
         values = {**settings.from_variables(environment), **settings.from_flags(argv)}
         path = deployment.env_files[-1] if deployment.env_files else deployment.unit
         made = [*by_variables, *flags]
+    if started.skipped and not values.get("data-dir"):
+        raise started.skipped[0]  # etcd's default directory is unlikely to hold this member's data
     names_of = {"ca": "ETCDCTL_CACERT", "cert": "ETCDCTL_CERT", "key": "ETCDCTL_KEY"}
     client = {key: on_host(environment[name]) for key, name in names_of.items() if environment.get(name)}
     values = settings.in_folder(values, deployment.working_dir or "/", path)
     values.update(
         {name: on_host(value) for name in settings.PATHS if isinstance(value := values.get(name), str) and value}
     )
-    return hazards.inspected(
+    member = hazards.inspected(
         settings.member_config(values, path, client if len(client) == len(names_of) else None), made
+    )
+    return replace(member, hazards=(*member.hazards, *map(_skipped_file, started.skipped)))
+
+
+def _skipped_file(err: envfile.Rejected) -> Hazard:
+    return Hazard(
+        kind="skipped-env-file",
+        setting=err.problem,
+        where=err.where,
+        effect="systemd skips the whole file, so none of its settings reach etcd",
+        remedy=err.hint,
+        level="warning",
     )
 
 

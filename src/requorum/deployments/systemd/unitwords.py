@@ -6,7 +6,10 @@ a word, a backslash counts within either kind of quotes, a word that is ``$NAME`
 """
 
 import re
+import sys
 from collections.abc import Mapping, Sequence
+
+from requorum.deployments import hostfile
 
 _SPACE = " \t\n\r"
 _NAME = re.compile(r"[A-Za-z_][A-Za-z0-9_]*")
@@ -16,9 +19,10 @@ _ESCAPES = dict(zip("abfnrtvs\\\"'", "\a\b\f\n\r\t\v \\\"'", strict=True))
 _DIGITS = {"x": (2, 16), "u": (4, 16), "U": (8, 16)}
 
 
-def split(text: str, *, escapes: bool) -> list[str]:
+def split(text: str, *, escapes: bool, keep_unknown: bool = False) -> list[str]:
     """A text in words, without their quotes. With ``escapes``, as a line of a unit's file: C's escapes are read, and a
-    quote that is not closed raises ValueError; without, as the value of a variable, in which neither is so."""
+    quote that is not closed raises ValueError; without, as the value of a variable, in which neither is so. With
+    ``keep_unknown``, as in ExecStart, an unknown escape stays as it is written."""
     words: list[str] = []
     position = 0
     while True:
@@ -26,11 +30,11 @@ def split(text: str, *, escapes: bool) -> list[str]:
             position += 1
         if position >= len(text):
             return words
-        word, position = _word(text, position, escapes)
-        words.append(word)
+        word, position = _word(text, position, escapes, keep_unknown)
+        words.append(hostfile.decode(hostfile.encode(word)))  # escaped bytes may form a character
 
 
-def _word(text: str, position: int, escapes: bool) -> tuple[str, int]:
+def _word(text: str, position: int, escapes: bool, keep_unknown: bool) -> tuple[str, int]:
     out, quote = "", ""
     while position < len(text):
         char = text[position]
@@ -39,7 +43,12 @@ def _word(text: str, position: int, escapes: bool) -> tuple[str, int]:
                 if escapes:
                     raise ValueError("a backslash at the end")
                 return out, position + 1
-            piece, position = _escaped(text, position + 1) if escapes else (text[position + 1], position + 2)
+            try:
+                piece, position = _escaped(text, position + 1) if escapes else (text[position + 1], position + 2)
+            except ValueError:
+                if not keep_unknown:
+                    raise
+                piece, position = text[position : position + 2], position + 2
             out += piece
             continue
         if quote and char == quote:
@@ -64,9 +73,12 @@ def _escaped(text: str, position: int) -> tuple[str, int]:
     count, base = _DIGITS.get(char, (3, 8))
     begin = position + 1 if char in _DIGITS else position
     digits = text[begin : begin + count]
-    if len(digits) != count:
+    if len(digits) != count or not digits.isalnum():
         raise ValueError(f"\\{char} is cut short")
-    return chr(int(digits, base)), begin + count
+    code = int(digits, base)
+    if not 0 < code <= sys.maxunicode:
+        raise ValueError(f"\\{char} is out of range")
+    return chr(code) if char in "uU" else hostfile.decode(bytes([code])), begin + count
 
 
 def filled(word: str, environment: Mapping[str, str]) -> str:
@@ -96,7 +108,9 @@ def quoted(word: str, *, literal: bool = True) -> str:
     text = word.replace("$", "$$") if literal else word
     if _PLAIN.fullmatch(text.replace("$", "")) or (text and not text.strip("$")):
         return text
-    escaped = text.replace("\\", "\\\\").replace('"', '\\"').replace("\n", "\\n").replace("%", "%%")
+    escaped = (
+        text.replace("\\", "\\\\").replace('"', '\\"').replace("\n", "\\n").replace("\r", "\\r").replace("%", "%%")
+    )
     return f'"{escaped}"'
 
 

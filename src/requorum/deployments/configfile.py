@@ -1,0 +1,89 @@
+"""Read and edit etcd's config file.
+
+etcd converts the YAML to JSON with sorted keys, and Go's JSON decoder matches keys in any case. So among spellings of one
+key, the last in sorted order wins, wherever it is in the file. Null leaves a setting as it was. No value is converted:
+``name: 1`` is an error.
+"""
+
+from collections.abc import Iterator, Mapping
+from dataclasses import dataclass
+from typing import Any
+
+from requorum.deployments import valuetypes
+from requorum.deployments.goyaml import document, editing
+from requorum.deployments.goyaml.document import Document, Node
+from requorum.deployments.valuetypes import Kind
+from requorum.errors import RequorumError
+
+_SECTIONS = {"client-transport-security": "", "peer-transport-security": "peer-"}
+"""The TLS sections, with the prefix that their keys have as flags."""
+_TOP_KEYS: dict[str, Kind] = {**valuetypes.KEYS, **dict.fromkeys(_SECTIONS, "mapping")}
+_TLS_KEYS: dict[str, Kind] = {
+    **dict.fromkeys(("cert-file", "key-file", "trusted-ca-file", "client-cert-file", "client-key-file"), "string"),
+    **dict.fromkeys(("client-cert-auth", "auto-tls"), "boolean"),
+}
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Entry:
+    """A setting under its flag's ``name``, with its ``key`` and ``source`` text as written.
+
+    ``expected`` describes the right value if etcd rejects this one.
+    """
+
+    name: str
+    key: str
+    value: Any
+    source: str
+    line: int
+    expected: str
+
+
+def entries(raw: bytes, path: str) -> list[Entry]:
+    """Return the settings in the order in which etcd applies them; raises RequorumError if it cannot parse the file."""
+    parsed = _load(raw, path)
+    return list(_entries(parsed.text, parsed.root, _TOP_KEYS, ""))
+
+
+def edited(raw: bytes, changes: Mapping[str, str], path: str) -> bytes:
+    """Return the file with top-level settings changed, each at the key that takes effect."""
+    parsed = _load(raw, path)
+    data = parsed.root.plain()
+    for name, value in changes.items():
+        key = max((key for key in data if _fold(key) == name), default=name)
+        data[key] = value if valuetypes.KEYS.get(name) not in ("integer", "unsigned", "boolean") else _typed(value)
+    return editing.edited(parsed, data)
+
+
+def _typed(text: str) -> int | bool:
+    return text == "true" if text in ("true", "false") else int(text)
+
+
+def _load(raw: bytes, path: str) -> Document:
+    parsed = document.load(raw, path)
+    if not isinstance(parsed.root.value, dict):
+        raise RequorumError(f"{path}: it is no etcd config file", hint="it must hold 'key: value' lines")
+    return parsed
+
+
+def _fold(key: str) -> str:
+    """Fold case as Go does, one character at a time."""
+    return key.lower().replace("\u017f", "s")
+
+
+def _entries(text: str, mapping: Node, kinds: Mapping[str, Kind], prefix: str) -> Iterator[Entry]:
+    present = {key: node for key, node in sorted(mapping.value.items()) if node.value is not None}
+    winners = {_fold(key): key for key in present}
+    for key, node in present.items():
+        name, value = _fold(key), node.plain()
+        if name not in kinds:
+            continue
+        kind = kinds[name]
+        if kind in ("urls", "state") and winners[name] != key:
+            kind = "string"  # etcd checks the content only of the value that takes effect
+        expected = valuetypes.expected_in_file(kind, value)
+        if name in _SECTIONS and not expected:
+            yield from _entries(text, node, _TLS_KEYS, _SECTIONS[name])
+        else:
+            source = " ".join(text[node.start : node.end].split())
+            yield Entry(name=prefix + name, key=key, value=value, source=source, line=node.line, expected=expected)

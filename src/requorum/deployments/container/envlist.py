@@ -1,0 +1,65 @@
+"""Read and edit the files of a container engine's ``--env-file``.
+
+Each line is ``NAME=value``, or a name whose value comes from the engine's environment. Quotes and backslashes are data.
+"""
+
+import re
+from collections.abc import Mapping
+
+from requorum.deployments import hostfile
+from requorum.errors import RequorumError
+
+_MAX_LINE = 1 << 16
+"""The limit of Go's line scanner, in bytes."""
+
+
+def assignments(raw: bytes, engine: str, path: str) -> list[tuple[int, str]]:
+    """Return the number and text of each line that sets a variable; raises RequorumError if the engine rejects the file."""
+    text, found = hostfile.decode(raw), []
+    for number, written in enumerate((text.removeprefix("\ufeff") if engine == "docker" else text).split("\n"), 1):
+        line = written.removesuffix("\r").lstrip(" \t" if engine == "podman" else None)
+        line = "" if line.startswith("#") else line.rstrip() if engine == "nerdctl" else line
+        if problem := _problem(written, line, engine):
+            raise RequorumError(
+                f"{path}:{number}: {engine} rejects this file: {problem}", hint="fix that line and rerun the command"
+            )
+        if line:
+            found.append((number, re.sub("[\udc80-\udcff]", "\ufffd", line)))
+    return found
+
+
+def _problem(written: str, line: str, engine: str) -> str:
+    if len(hostfile.encode(written)) >= _MAX_LINE:
+        return "the line is 64 KiB or longer"
+    if engine == "docker" and re.search("[\udc80-\udcff]", written):
+        return "the line is not UTF-8"
+    if engine == "docker" and re.search("[ \t]", line.partition("=")[0]):
+        return "the variable's name contains whitespace"
+    if "\0" in line and "=" in line:
+        return "the line contains a NUL byte, as in UTF-16"
+    return "the variable has no name" if line.startswith("=") else ""
+
+
+def resolve(line: str, engine: str, inherited: Mapping[str, str]) -> dict[str, str]:
+    """Return the variables that a line or an ``--env`` option sets, given the engine's own environment."""
+    name, equals, value = line.partition("=")
+    if equals:
+        return {name: value}
+    if engine == "podman" and name.endswith("*"):
+        return {key: value for key, value in inherited.items() if key.startswith(name[:-1])}
+    return {name: inherited[name]} if name in inherited else {}
+
+
+def edited(raw: bytes, changes: Mapping[str, str], engine: str, path: str) -> bytes:
+    """Return the file with variables set at their last assignment, or else at the end. Every other byte is kept."""
+    text, entries = hostfile.decode(raw), assignments(raw, engine, path)
+    lines, newline, added = text.split("\n"), hostfile.line_end(text), ""
+    for name, value in changes.items():
+        number = max((number for number, line in entries if name in resolve(line, engine, {name: ""})), default=0)
+        if number and "=" in (old := lines[number - 1]):
+            lines[number - 1] = f"{old.partition('=')[0]}={value}" + ("\r" if old.endswith("\r") else "")
+        else:
+            added += f"{name}={value}{newline}"
+    if added and lines[-1]:
+        added = ("\n" if lines[-1].endswith("\r") else newline) + added
+    return hostfile.encode("\n".join(lines) + added)

@@ -1,0 +1,222 @@
+"""Parse a file's first document into values that know their position.
+
+go-yaml differs from Python's loaders: a repeated key replaces the earlier one, a merge (``<<``) also replaces the keys
+above it, and later documents are never parsed.
+"""
+
+import bisect
+import codecs
+import functools
+import json
+import math
+import re
+from collections.abc import Iterator
+from dataclasses import dataclass, replace
+from typing import Any
+
+import yaml
+
+from requorum.deployments import hostfile
+from requorum.deployments.goyaml import scalars, syntax
+from requorum.errors import RequorumError
+
+MAX_DEPTH = 100
+MAX_VALUES = 50_000
+"""Counted with aliases expanded: a few lines of nested aliases can exceed any memory."""
+_CACHED_FILES = 64
+"""A recovery reads the same manifests about a hundred times. This holds those of seven hosts."""
+_ENCODINGS = {codecs.BOM_UTF8: "utf-8", codecs.BOM_UTF16_LE: "utf-16-le", codecs.BOM_UTF16_BE: "utf-16-be"}
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Node:
+    """A scalar, a list of nodes or a dict of nodes, at ``text[start:end]``.
+
+    ``line`` is the line of its key, if it has one. ``indent`` is the column of a block collection's entries. ``tail`` is
+    where the last entry ends. ``anchor`` is the node that an alias repeats; ``merged`` marks a value that came from ``<<``.
+    ``size`` and ``height`` count the values and levels in it.
+    """
+
+    value: Any
+    start: int
+    end: int
+    line: int
+    indent: int | None = None
+    tail: int = 0
+    anchor: "Node | None" = None
+    merged: bool = False
+    size: int = 1
+    height: int = 0
+
+    def plain(self) -> Any:
+        """Return a copy made of ordinary Python values."""
+        if isinstance(self.value, dict):
+            return {key: node.plain() for key, node in self.value.items()}
+        return [node.plain() for node in self.value] if isinstance(self.value, list) else self.value
+
+    def items_of(self, key: str) -> "list[Node]":
+        """Return the items of the list under ``key`` in this mapping; none if it is missing or null."""
+        return (self.value[key].value or []) if key in self.value else []
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Document:
+    """A parsed file. ``text`` is the whole file without its byte order mark. Callers must not change the nodes."""
+
+    path: str
+    text: str
+    bom: bytes
+    is_json: bool
+    root: Node
+    aliases: tuple[Node, ...]
+
+    def with_text(self, text: str) -> "Document":
+        """Parse ``text`` as a new version of this file; raises RequorumError."""
+        return _parse(text, self.path, self.bom, self.is_json)
+
+    def encoded(self) -> bytes:
+        """Return the file's bytes."""
+        encoding = _ENCODINGS.get(self.bom, "utf-8")
+        return self.bom + self.text.encode(encoding, "surrogateescape")
+
+
+@functools.lru_cache(maxsize=_CACHED_FILES)
+def load(raw: bytes, path: str, *, detect_json: bool = False) -> Document:
+    """Parse a file; raises RequorumError. With ``detect_json``, as in Kubernetes, a leading ``{`` means strict JSON."""
+    hostfile.check_size(raw, path)
+    bom = next((mark for mark in _ENCODINGS if raw.startswith(mark)), b"")
+    encoding = _ENCODINGS.get(bom, "utf-8")
+    try:
+        text = raw[len(bom) :].decode(encoding, "surrogateescape" if encoding == "utf-8" else "strict")
+    except UnicodeDecodeError as err:
+        raise RequorumError(f"{path}: not YAML: invalid UTF-16", hint="save the file as UTF-8") from err
+    return _parse(text, path, bom, detect_json and not bom and text.lstrip().startswith("{"))
+
+
+def _parse(text: str, path: str, bom: bytes, is_json: bool) -> Document:
+    builder = _Builder(text, path, is_json)
+    hint = "fix that line and rerun the command"
+    try:
+        root = builder.root(syntax.json_events(text) if is_json else syntax.yaml_events(text))
+        json.dumps(root.plain(), allow_nan=False)
+    except RecursionError as err:
+        raise _too_deep(path) from err
+    except json.JSONDecodeError as err:
+        raise RequorumError(f"{path}:{err.lineno}: not JSON: {err.msg}", hint=hint) from err
+    except yaml.reader.ReaderError as err:
+        line = hostfile.encode(text).count(b"\n", 0, err.position) + 1
+        raise RequorumError(f"{path}:{line}: not YAML: {err.reason}", hint="save the file as UTF-8 text") from err
+    except yaml.MarkedYAMLError as err:
+        line = builder.line_at(err.problem_mark.index if err.problem_mark else 0)
+        raise RequorumError(f"{path}:{line}: not YAML: {err.problem}", hint=hint) from err
+    except ValueError as err:
+        raise RequorumError(f"{path}:{builder.nonfinite_line or builder.line}: not YAML: {err}", hint=hint) from err
+    return Document(path=path, text=text, bom=bom, is_json=is_json, root=root, aliases=tuple(builder.aliases))
+
+
+def _too_deep(where: str) -> hostfile.OverLimit:
+    return hostfile.OverLimit(where, f"nested too deeply: the limit is {MAX_DEPTH} levels")
+
+
+class _Builder:
+    """Turns parser events into nodes, and stops as soon as a limit is exceeded."""
+
+    def __init__(self, text: str, path: str, is_json: bool) -> None:
+        self._text, self._path, self._is_json = text, path, is_json
+        self._breaks = [match.end() for match in re.finditer(r"\r\n?|\n", text)]
+        self._anchors: dict[str, Node] = {}
+        self._count = 0
+        self.aliases: list[Node] = []
+        self.line = 1
+        self.nonfinite_line = 0
+
+    def line_at(self, index: int) -> int:
+        return bisect.bisect_right(self._breaks, index) + 1
+
+    def root(self, events: Iterator[Any]) -> Node:
+        for event in events:
+            if isinstance(event, yaml.NodeEvent):
+                node = self._node(event, events, 0)
+                next(events, None)  # an error before the document's end counts
+                return node
+        return Node(value=None, start=len(self._text), end=len(self._text), line=1)
+
+    def _charge(self, values: int, depth: int) -> None:
+        self._count += values
+        if depth > MAX_DEPTH:
+            raise _too_deep(f"{self._path}:{self.line}")
+        if self._count > MAX_VALUES:
+            raise hostfile.OverLimit(self._path, f"the file exceeds the limit of {MAX_VALUES} values, aliases expanded")
+
+    def _node(self, event: Any, events: Iterator[Any], depth: int) -> Node:
+        start, end = event.start_mark.index, event.end_mark.index
+        self.line = self.line_at(start)
+        if isinstance(event, yaml.AliasEvent):
+            anchor = self._anchors.get(str(event.anchor))
+            if anchor is None:
+                raise ValueError("an alias refers to an unknown anchor, or to the value that contains it")
+            self._charge(anchor.size, depth + anchor.height)
+            self.aliases.append(replace(anchor, start=start, end=end, line=self.line, anchor=anchor, indent=None))
+            return self.aliases[-1]
+        self._anchors.pop(event.anchor, None)
+        if isinstance(event, yaml.ScalarEvent):
+            self._charge(1, depth)
+            node = Node(value=self._scalar(event), start=start, end=end, line=self.line)
+        else:
+            node = self._collection(event, events, depth + 1)
+        if event.anchor:
+            self._anchors.setdefault(event.anchor, node)
+        return node
+
+    def _scalar(self, event: Any) -> scalars.Scalar:
+        if event.tag:
+            return scalars.tagged(event.value, event.tag)
+        value = event.value if event.style else scalars.unquoted(event.value)
+        if isinstance(value, float) and not math.isfinite(value):
+            self.nonfinite_line = self.line
+        return value
+
+    def _collection(self, opening: Any, events: Iterator[Any], depth: int) -> Node:
+        self._charge(1, depth)
+        line, children = self.line, []
+        while not isinstance(event := next(events), yaml.CollectionEndEvent):
+            children.append(self._node(event, events, depth))
+        is_list, mark = isinstance(opening, yaml.SequenceStartEvent), opening.end_mark
+        tail = children[-1].end if children else mark.index
+        after_dash = is_list and not self._text.startswith("-", mark.index)  # a list at the column of its key
+        return Node(
+            value=children if is_list else self._mapping(children),
+            start=opening.start_mark.index,
+            end=event.end_mark.index if opening.flow_style and event.end_mark else tail,
+            line=line,
+            indent=None if opening.flow_style else mark.column - after_dash,
+            tail=tail,
+            size=1 + sum(child.size for child in children),
+            height=1 + max((child.height for child in children), default=0),
+        )
+
+    def _mapping(self, children: list[Node]) -> dict[str, Node]:
+        entries: dict[str, Node] = {}
+        for key, node in zip(children[::2], children[1::2], strict=True):
+            self.line = key.line
+            if key.value == "<<" and self._text[key.end - 1] == "<":
+                for source in reversed(node.value) if isinstance(node.value, list) and not node.anchor else [node]:
+                    if not isinstance(source.value, dict):
+                        raise ValueError("<< needs a mapping or a list of mappings")
+                    entries.update({name: replace(child, merged=True) for name, child in source.value.items()})
+            elif key.value is None or isinstance(key.value, dict | list):
+                raise ValueError("a key must be a string, a number or a boolean")
+            else:
+                name = key.value if isinstance(key.value, str) else json.dumps(key.value)
+                entries[name] = replace(_overlay(entries.get(name), node) if self._is_json else node, line=key.line)
+        return entries
+
+
+def _overlay(old: Node | None, new: Node) -> Node:
+    """Combine the values of a repeated JSON key. Go decodes the later one into what the earlier one left."""
+    if old and isinstance(old.value, dict) and isinstance(new.value, dict):
+        later = {key: _overlay(old.value.get(key), node) for key, node in new.value.items()}
+        return replace(new, value=old.value | later)
+    if old and isinstance(old.value, list) and isinstance(new.value, list):
+        return replace(new, value=[*map(_overlay, old.value, new.value), *new.value[len(old.value) :]])
+    return old if old and new.value is None and isinstance(old.value, str) else new

@@ -1,0 +1,85 @@
+"""Parser events for YAML and JSON. go-yaml's scanner is a port of an early libyaml, so libyaml does nearly all the work."""
+
+import io
+import itertools
+import json
+import re
+from collections.abc import Iterator
+from typing import Any
+
+import yaml
+
+from requorum.deployments import hostfile
+
+_LOADER = getattr(yaml, "CBaseLoader", yaml.BaseLoader)
+_JSON_TOKEN = re.compile(r'"(?:[^"\\]|\\.)*"|[{}\[\]]|[^\s,:{}\[\]"]+')
+_GO_BUFFER = 512
+_MAX_RESTARTS = 20
+
+
+class _Chunks(io.BytesIO):
+    """Feeds the parser in go-yaml's portions, so that invalid bytes far below the first document go unnoticed here too."""
+
+    def read(self, _: int | None = -1, /) -> bytes:
+        return super().read(_GO_BUFFER)
+
+
+def json_events(text: str) -> Iterator[Any]:
+    """Yield JSON as parser events. libyaml rejects some valid JSON, such as surrogate pairs."""
+    json.loads(text)
+    for match in _JSON_TOKEN.finditer(text):
+        piece = match[0]
+        start, end = (yaml.Mark("", index, 0, 0, None, 0) for index in match.span())
+        if piece in "{[":
+            yield (yaml.MappingStartEvent if piece == "{" else yaml.SequenceStartEvent)(
+                None, None, True, start, end, True
+            )
+        elif piece in "}]":
+            yield yaml.CollectionEndEvent(start, end)
+        else:
+            yield yaml.ScalarEvent(None, None, (False, True), json.loads(piece), start, end, '"')
+
+
+def yaml_events(text: str) -> Iterator[Any]:
+    """Yield the events of ``text``; raises YAMLError also for two forms that only libyaml accepts."""
+    flow = [False]
+    for event in _libyaml_events(text):
+        if isinstance(event, yaml.CollectionStartEvent):
+            flow.append(bool(event.flow_style))
+        elif isinstance(event, yaml.CollectionEndEvent):
+            flow.pop()
+        elif isinstance(event, yaml.ScalarEvent):
+            _adjust_scalar(event, text, in_flow=flow[-1])
+        yield event
+
+
+def _adjust_scalar(event: Any, text: str, *, in_flow: bool) -> None:
+    source = text[event.start_mark.index : event.end_mark.index]
+    escapes = re.findall(r"\\(.)", source) if event.style == '"' else []
+    if "/" in escapes:
+        raise yaml.MarkedYAMLError(problem="unknown escape \\/", problem_mark=event.start_mark)
+    if in_flow and not event.style and "?" in event.value:
+        raise yaml.MarkedYAMLError(problem="a ? inside brackets needs quotes", problem_mark=event.start_mark)
+    if "'" in escapes:
+        events = yaml.parse(_replace_apostrophes(source, "'"), Loader=_LOADER)
+        event.value = next(parsed.value for parsed in events if isinstance(parsed, yaml.ScalarEvent))
+
+
+def _libyaml_events(text: str) -> Iterator[Any]:
+    """Parse ``text``. Only go-yaml accepts an escaped apostrophe, so restart with those of the failing string masked."""
+    done = 0
+    for restarts in itertools.count():
+        try:
+            for event in itertools.islice(yaml.parse(_Chunks(hostfile.encode(text)), Loader=_LOADER), done, None):
+                done += 1
+                yield event
+            return
+        except yaml.scanner.ScannerError as err:
+            string = _JSON_TOKEN.match(text, err.context_mark.index) if err.context_mark else None
+            if not string or not string[0].startswith('"') or "\\'" not in string[0] or restarts == _MAX_RESTARTS:
+                raise
+            text = text[: string.start()] + _replace_apostrophes(string[0], "__") + text[string.end() :]
+
+
+def _replace_apostrophes(source: str, replacement: str) -> str:
+    return re.sub(r"\\(.)", lambda match: replacement if match[1] == "'" else match[0], source)

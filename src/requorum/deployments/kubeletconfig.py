@@ -1,0 +1,97 @@
+"""kubelet's configuration: the file of ``--config``, patched by the drop-ins below ``--config-dir``."""
+
+import os
+from collections.abc import Mapping
+from pathlib import Path
+from typing import Any
+
+from requorum.deployments import hostfile, thresholds
+from requorum.deployments.goyaml import document, kubeobject
+from requorum.errors import RequorumError
+from requorum.hosts import programs
+from requorum.hosts.connection import Connection
+
+MAX_DROP_INS = 1000
+_FIND_SECONDS = 20.0
+_PATHS = ("staticPodPath", "podLogsDir")
+_SHAPE = {
+    **dict.fromkeys((*_PATHS, "containerRuntimeEndpoint"), str),
+    "evictionHard": {kubeobject.ANY_KEY: str},
+    "evictionSoft": {kubeobject.ANY_KEY: str},
+    "imageGCHighThresholdPercent": int,
+    "mergeDefaultEvictionSettings": bool,
+}
+"""The fields that requorum uses."""
+
+
+class Ambiguous(RequorumError):
+    """kubelet's versions disagree about a drop-in."""
+
+
+def read(host: Connection, path: str, drop_in_dir: str) -> dict[str, Any]:
+    """Return the fields that requorum uses; raises OSError or RequorumError. Either path may be empty.
+
+    kubelet resolves relative paths and fills in the eviction defaults for the main file only, before it applies drop-ins.
+    """
+    config: dict[str, Any] = {}
+    if path:
+        config = _patched({}, _fields(_load(host, path)))
+        for key in _PATHS:
+            if config.get(key):
+                config[key] = os.path.normpath(os.path.join(os.path.dirname(path), config[key]))
+    if config.pop("mergeDefaultEvictionSettings", False) or "evictionHard" not in config:
+        config["evictionHard"] = {**thresholds.DEFAULT_EVICTION, **config.get("evictionHard", {})}
+    main = config
+    for drop_in in _drop_ins(host, drop_in_dir) if drop_in_dir else ():
+        patch = _load(host, str(drop_in))
+        _check_drop_in(patch, main)
+        config = _patched(config, _fields(patch))
+    config.pop("mergeDefaultEvictionSettings", None)
+    return {"evictionHard": {}, **config}
+
+
+def _load(host: Connection, path: str) -> document.Document:
+    parsed = document.load(hostfile.read(host, path), path, detect_json=True)
+    kubeobject.check(parsed, "kubelet.config.k8s.io/v1beta1", "KubeletConfiguration", _SHAPE)
+    return parsed
+
+
+def _check_drop_in(patch: document.Document, main: Mapping[str, Any]) -> None:
+    """Refuse a key in the wrong case, and a null over the main file's value.
+
+    kubelet 1.31 merges drop-ins into its internal field names and 1.34 into the public ones, which changes both.
+    """
+    spellings = {key.lower(): key for key in _SHAPE}
+    for key, node in patch.root.value.items():
+        name = spellings.get(key.lower())
+        if name and (key != name or (node.value is None and name in main)):
+            raise Ambiguous(
+                f"{patch.path}:{node.line}: the effect of this key depends on kubelet's version: write {name} with a value"
+            )
+
+
+def _fields(parsed: document.Document) -> dict[str, Any]:
+    return {key: value for key, value in parsed.root.plain().items() if key in _SHAPE}
+
+
+def _drop_ins(host: Connection, directory: str) -> list[Path]:
+    """List the drop-ins in kubelet's order: by name, depth first, without following links to directories."""
+    argv = ["find", directory, "-name", "*.conf", "!", "-type", "d", "-print0"]
+    try:
+        names = host.call(programs.run, argv, seconds=_FIND_SECONDS, cwd="/").out.split("\0")[:-1]
+    except programs.ProgramError as err:
+        raise RequorumError(f"{directory}: cannot list kubelet's drop-ins: {err}") from err
+    if len(names) > MAX_DROP_INS:
+        raise hostfile.OverLimit(directory, f"the directory exceeds the limit of {MAX_DROP_INS} drop-ins")
+    return sorted(map(Path, names), key=lambda path: path.parts)
+
+
+def _patched(base: Mapping[str, Any], patch: Mapping[str, Any]) -> dict[str, Any]:
+    """Apply a JSON merge patch (RFC 7386): mappings are merged, and null removes a key."""
+    result = dict(base)
+    for key, value in patch.items():
+        if value is None:
+            result.pop(key, None)
+        else:
+            result[key] = _patched(result.get(key, {}), value) if isinstance(value, dict) else value
+    return result

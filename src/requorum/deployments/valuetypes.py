@@ -1,0 +1,103 @@
+"""The type of each etcd setting, and the values that etcd refuses to start with.
+
+The names are the keys of the config file in etcd 3.4 to 3.7 (``embed.Config``). A flag of the same name has the same type.
+"""
+
+import re
+from typing import Any, Literal
+
+from requorum.deployments import flagnames, gosyntax
+
+Kind = Literal["string", "urls", "state", "boolean", "integer", "unsigned", "duration", "list", "mapping"]
+_NAMES: dict[Kind, str] = {
+    "string": (
+        "auth-token auto-compaction-mode auto-compaction-retention backend-bbolt-freelist-type cors data-dir discovery "
+        "discovery-fallback discovery-proxy discovery-srv discovery-srv-name distributed-tracing-address "
+        "distributed-tracing-instance-id distributed-tracing-service-name enable-v2v3 feature-gates host-whitelist "
+        "initial-cluster initial-cluster-token log-format log-level log-package-levels log-rotation-config-json logger "
+        "metrics name proxy tls-max-version tls-min-version v2-deprecation wal-dir"
+    ),
+    "urls": (
+        "advertise-client-urls initial-advertise-peer-urls listen-client-http-urls listen-client-urls "
+        "listen-metrics-urls listen-peer-urls"
+    ),
+    "state": "initial-cluster-state",
+    "boolean": (
+        "compact-hash-check-enabled debug enable-distributed-tracing enable-grpc-gateway enable-lease-checkpoint "
+        "enable-lease-checkpoint-persist enable-log-rotation enable-pprof enable-v2 force-new-cluster "
+        "initial-corrupt-check initial-election-tick-advance memory-mlock next-cluster-version-compatible pre-vote "
+        "stop-grpc-service-on-defrag strict-reconfig-check txn-mode-write-with-shared-buffer unsafe-no-fsync"
+    ),
+    "integer": (
+        "backend-batch-limit compaction-batch-limit distributed-tracing-sampling-rate max-learners quota-backend-bytes"
+    ),
+    "unsigned": (
+        "auth-token-ttl bcrypt-cost bootstrap-defrag-threshold-megabytes election-timeout heartbeat-interval "
+        "max-concurrent-streams max-request-bytes max-snapshots max-txn-ops max-wals proxy-dial-timeout "
+        "proxy-failure-wait proxy-read-timeout proxy-refresh-interval proxy-write-timeout self-signed-cert-validity "
+        "snapshot-count"
+    ),
+    "duration": (
+        "backend-batch-interval compact-hash-check-time compaction-sleep-interval corrupt-check-time "
+        "downgrade-check-time grpc-keepalive-interval grpc-keepalive-min-time grpc-keepalive-timeout "
+        "warning-apply-duration warning-unary-request-duration watch-progress-notify-interval"
+    ),
+    "list": "cipher-suites log-output log-outputs",
+}
+KEYS: dict[str, Kind] = {
+    prefix + name: kind
+    for kind, names in _NAMES.items()
+    for name in names.split()
+    for prefix in ("", "experimental-")
+    if prefix + name in flagnames.KNOWN
+}
+"""The top-level keys of the config file, without its sections."""
+_RANGES = {"integer": range(-(1 << 63), 1 << 63), "unsigned": range(1 << 64)}
+_URL = re.compile(r"https?://[^/\s]*:[0-9]*(?:[?#].*)?|unixs?:.*", re.IGNORECASE)
+_EXPECTED: dict[Kind, str] = {
+    "string": "a string (put it in quotes)",
+    "urls": "URLs such as https://HOST:PORT, without a path and separated by commas",
+    "state": "new or existing",
+    "boolean": "true or false",
+    "integer": "an integer",
+    "unsigned": "an integer of at least 0",
+    "duration": "a number of nanoseconds",
+    "list": "a list of strings",
+    "mapping": "a mapping",
+}
+
+
+def expected_in_file(kind: Kind, value: Any) -> str:
+    """Return what etcd expects instead of a config file's ``value``; empty if it accepts the value."""
+    match kind:
+        case "string":
+            fits = isinstance(value, str)
+        case "urls":
+            fits = isinstance(value, str) and (
+                not value or all(_URL.fullmatch(url.strip()) for url in value.split(","))
+            )
+        case "state":
+            fits = value in ("", "new", "existing")
+        case "boolean":
+            fits = isinstance(value, bool)
+        case "list":
+            fits = isinstance(value, list) and all(isinstance(item, str | None) for item in value)
+        case "mapping":
+            fits = isinstance(value, dict)
+        case _:
+            fits = type(value) is int and value in _RANGES.get(kind, _RANGES["integer"])
+    return "" if fits else _EXPECTED[kind]
+
+
+def expected_in_text(name: str, text: str) -> str:
+    """Return what etcd expects instead of the ``text`` of a flag or variable; empty if it accepts the text."""
+    kind = KEYS.get(name)
+    if name in flagnames.BOOLEANS:
+        return expected_in_file("boolean", gosyntax.boolean(text))
+    if kind == "duration":
+        return "" if gosyntax.is_duration(text) else "a duration such as 5s"
+    if (kind == "unsigned" and text.startswith(("+", "-"))) or (kind == "state" and not text):
+        return _EXPECTED[kind]
+    if kind in ("integer", "unsigned"):
+        return expected_in_file(kind, gosyntax.integer(text))
+    return expected_in_file(kind, text) if kind in ("urls", "state") else ""

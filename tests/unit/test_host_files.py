@@ -1,0 +1,196 @@
+"""Limits, line numbers and byte-exact edits of the files on hosts. The differential tests check what the files mean."""
+
+import contextlib
+import os
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from requorum.deployments import configfile, envfile, hostfile, kubelet, manifest, settings
+from requorum.deployments.container import envlist
+from requorum.deployments.goyaml import document
+from requorum.deployments.process import acts as process
+from requorum.deployments.process.values import ProcessDeployment
+from requorum.deployments.staticpod import acts as staticpod
+from requorum.deployments.staticpod.values import StaticPodDeployment
+from requorum.deployments.systemd import unitsettings
+from requorum.deployments.systemd.values import SystemdDeployment
+from requorum.errors import RequorumError
+from requorum.hosts import etcdargs, podlogs
+from requorum.hosts.connection import Here
+from tests.fixtures import hostfiles
+
+from .test_manifest import KUBEADM
+from .test_static_pods import unit
+
+
+def config_of(tmp_path, raw):
+    (tmp_path / "etcd.yaml").write_bytes(raw)
+    return process.read_config(Here(), ProcessDeployment(config=str(tmp_path / "etcd.yaml"), log="/l"))
+
+
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
+@pytest.mark.parametrize(
+    ("text", "found"),
+    [
+        ("force-new-cluster: no\nforce-new-cluster: on", [("force-new-cluster", 3)]),
+        ("force-new-cluster: y\nForce-New-Cluster: n", [("force-new-cluster", 2)]),
+        ("FORCE-NEW-CLUSTER: y\nforce-new-cluster:", [("force-new-cluster", 2)]),
+        ("a: &a\n  force-new-cluster: yes\nforce-new-cluster: no\n<<: *a", [("force-new-cluster", 3)]),
+        ("a:\n  force-new-cluster: yes\n---\nforce-new-cluster: yes", []),
+        ("# 改\nforce-new-cluster: 'true'", [("invalid-value", 3)]),
+        ("name: 1.10\nquota-backend-bytes: 8GB", [("invalid-value", 2), ("invalid-value", 3)]),
+    ],
+)
+def test_hazards_name_the_line_that_takes_effect(tmp_path, encoding, text, found):
+    config = config_of(tmp_path, f"data-dir: /d\n{text}\n".replace("\n", "\r\n").encode(encoding))
+    assert [(hazard.kind, int(hazard.where.rpartition(":")[2])) for hazard in config.hazards] == found
+
+
+def test_empty_and_misplaced_keys_set_nothing(tmp_path):
+    raw = b"data-dir: /d\nkey-file: k\ninitial-cluster-token:\nclient-transport-security:\n  cert-file:\n"
+    config = config_of(tmp_path, raw)
+    assert (config.cert, config.key, config.token) == ("", "", "etcd-cluster")
+
+
+def test_a_comment_is_not_the_place_of_a_flag():
+    assert manifest.read(KUBEADM + b"# --name=old\n", "pod").made == manifest.read(KUBEADM, "pod").made
+
+
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
+@pytest.mark.parametrize(
+    ("before", "after"),
+    [
+        ("# 改😀\r\nNAME:\t'a'  # x\r\n", "# 改😀\r\nNAME:\t'new'  # x\r\n"),
+        ("name: a\nname: b\nName: c", "name: a\nname: new\nName: c"),
+        ("name: # x\n", "name: new # x\n"),
+        (" a: 010 # x\r\n---\r\nname: b", " a: 010 # x\r\n name: new\r\n---\r\nname: b"),
+        ("a: |\n  x\n", "a: |\n  x\nname: new\n"),
+        ("name: >\n  x\n\na: on", "name: new\n\na: on"),
+        ("name: a\n<<: {name: b}\n", "name: a\n<<: {name: b}\nname: new\n"),
+        ("name: &n a\nb: *n\n", 'name: new\nb: "a"\n'),
+        ('{\n\t"a": 1\n}', '{\n\t"a": 1, "name": "new"\n}'),
+    ],
+)
+def test_config_edits_keep_all_other_bytes(before, after, encoding):
+    assert configfile.edited(before.encode(encoding), {"name": "new"}, "x") == after.encode(encoding)
+
+
+def test_a_layout_that_defeats_the_small_edit_is_rewritten():
+    assert settings.from_yaml(configfile.edited(b"? name\ndata-dir: /d", {"name": "a"}, "x"), "x") == {
+        "name": "a",
+        "data-dir": "/d",
+    }
+
+
+def test_generated_files_keep_their_comments():
+    changes = {"initial-cluster-state": "existing", "initial-cluster-token": "t"}
+    for rng in hostfiles.cases(150):
+        for edit, raw in (
+            (configfile.edited, hostfiles.etcd_config(rng, {})),
+            (manifest.edited, hostfiles.manifest(rng, "a")),
+        ):
+            if b">-" not in raw.replace(b"\0", b""):  # there, the generator's comments are part of a value
+                with contextlib.suppress(RequorumError):
+                    assert edit(raw, changes, "x").replace(b"\0", b"").count(b"# ") == raw.replace(b"\0", b"").count(
+                        b"# "
+                    ), raw
+
+
+@given(st.lists(st.sampled_from([*"[]{},:?-|>'\"\n\t #", "name", ": ", "<<", "&a ", "*a", "!!int ", "1", "\\ud800"])))
+def test_any_yaml_is_edited_or_refused(pieces):
+    raw = "".join(pieces).encode()
+    for start in (b"", b"a: "):
+        with contextlib.suppress(RequorumError):
+            document.load(start + raw, "x", detect_json=True)
+        with contextlib.suppress(RequorumError):
+            assert settings.from_yaml(configfile.edited(start + raw, {"name": "no"}, "x"), "x")["name"] == "no"
+
+
+def test_env_edits_keep_all_other_bytes():
+    raw, changes = b"# ge\xe4ndert\r\nN=don't\r\nA=1\r\n  A=2\r\n", {"A": "3", "B": "4"}
+    wanted = raw.replace(b"A=2", b"A=3") + b"B=4\r\n"
+    assert hostfile.encode(envfile.edited(hostfile.decode(raw), changes)) == wanted
+    assert envlist.edited(raw, changes, "podman", "x") == wanted
+
+
+def test_env_files_that_systemd_does_not_load(tmp_path):
+    path = tmp_path / "env"
+
+    def read(prefix, *flags):
+        return unitsettings.read_config(
+            Here(), SystemdDeployment(unit="u", argv=("etcd", *flags), env_files=(f"{prefix}{path}",))
+        )
+
+    with pytest.raises(RequorumError, match="No such file"):
+        read("")
+    path.write_bytes(b"ETCD_NAME=a\nB=\xe4\n")
+    for arguments in (("", "--data-dir=/d"), ("-",)):
+        with pytest.raises(envfile.Rejected, match="env:2"):
+            read(*arguments)
+    config = read("-", "--data-dir=/d")
+    assert (config.name, [hazard.kind for hazard in config.hazards]) == ("default", ["skipped-env-file"])
+
+
+def test_a_huge_file_is_not_read(tmp_path):
+    path = tmp_path / "huge"
+    path.touch()
+    os.truncate(path, 1 << 40)
+    with pytest.raises(hostfile.OverLimit, match="1 MiB"):
+        hostfile.read(Here(), path)
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        "[" * 500_000,
+        '{"a":' * 100_000,
+        "a0: &a0 x\n" + "".join(f"a{n + 1}: &a{n + 1} [*a{n}]\n" for n in range(101)),
+        "a0: &a0 x\n" + "".join(f"a{n + 1}: &a{n + 1} [*a{n}, *a{n}]\n" for n in range(50)),
+    ],
+    ids=["YAML", "JSON", "deep aliases", "many aliases"],
+)
+def test_nesting_limits(text):
+    with pytest.raises(hostfile.OverLimit):
+        document.load(text.encode(), "x", detect_json=True)
+
+
+def test_a_file_over_a_limit_breaks_the_fence_unless_it_is_binary(tmp_path):
+    path, size = tmp_path / "copy", hostfile.MAX_BYTES + 1
+    for raw, runs in (
+        (KUBEADM + b"#" * size, True),
+        (KUBEADM + b"a: " + b"[" * 200 + b"]" * 200, True),
+        (bytes(size), False),
+    ):
+        path.write_bytes(raw)
+        assert staticpod._runs(Here(), path, StaticPodDeployment(), "/d") is runs
+
+
+def test_kubelet_drop_ins_move_the_pods_and_their_logs(tmp_path):
+    head = "apiVersion: kubelet.config.k8s.io/v1beta1\nkind: KubeletConfiguration\n"
+    (tmp_path / "main").write_text(head + "staticPodPath: /old\npodLogsDir: logs\n")
+    (tmp_path / "1.conf").write_text(head + "staticPodPath: /new\ncontainerRuntimeEndpoint: unix:///a\n")
+    flags = (f"--config={tmp_path}/main", f"--config_dir={tmp_path}", "--container-runtime-endpoint=unix:///b")
+    found = kubelet.of_unit(Here(), unit(("kubelet", *flags)))
+    assert (str(found.folder), found.socket, found.fault) == ("/new", "/b", "")
+    log = tmp_path / "logs/ns_pod_1/etcd/0.log"
+    log.parent.mkdir(parents=True)
+    log.touch()
+    pod = StaticPodDeployment(namespace="ns", pod="pod", container="etcd", logs=found.logs)
+    assert podlogs.newest(*pod.written_to[1:]) == log
+
+
+@pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])
+@pytest.mark.parametrize(
+    "text",
+    [
+        "Data-Dir: /it's#1 # note\r\n",
+        '{"name": "a", "data-dir": "/gr\\u00f6\\u00dfe"}',
+        "---\n data-dir:\n   '/a''b'\n other:\n   data-dir: /b\n---\ndata-dir: /c",
+        "data-dir: >-\n  /a\nDATA-DIR: /b",
+    ],
+)
+def test_hosts_find_the_same_data_dir(text, encoding):
+    raw = text.encode(encoding)
+    assert etcdargs.data_dir_in(raw) == settings.from_yaml(raw, "x")["data-dir"]
