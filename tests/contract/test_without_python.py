@@ -8,7 +8,9 @@ from pathlib import Path
 
 import pytest
 
+from requorum.deployments import hostfile
 from requorum.etcdfiles.wal import waldir
+from requorum.hosts import files
 from requorum.hosts.connection import Connection, Here
 from requorum.hosts.shell import Shell
 from requorum.survey import forking, gather, merging
@@ -103,3 +105,16 @@ def advance_txid(path, count):
             digest = (digest ^ byte) * 0x100000001B3 % (1 << 64)
         struct.pack_into("<Q", raw, start + 56, digest)
     path.write_bytes(raw)
+
+
+def test_reads_are_bounded(tmp_path: Path) -> None:
+    """A huge file is refused for its size, and a directory is not reported as missing."""
+    host, path = Shell("m1", _open), tmp_path / "huge"
+    path.touch()
+    os.truncate(path, 1 << 40)
+    with pytest.raises(hostfile.OverLimit):
+        hostfile.read(host, path)
+    with pytest.raises(OSError, match="too large"):
+        host.call(files.read_file, path)
+    with pytest.raises(OSError, match="not a regular file"):
+        hostfile.read(host, tmp_path)

@@ -213,18 +213,17 @@ def _which(host: Shell, name: str, folders: Sequence[Any]) -> Path | None:
 
 
 def _read_file(host: Shell, path: Path) -> bytes:
-    status, out, err = host.sh(MUST_BE_READABLE + '[ -f "$1" ] || exit 46; exec cat -- "$1"', path)
-    if status:
-        number = _NOTE.get(status, errno.EINVAL)
-        raise OSError(number, os.strerror(number) if status in _NOTE else err or "not a regular file", str(path))
-    return out
+    data = _read_begin(host, path, files.MOST_READ + 1)
+    if len(data) > files.MOST_READ:
+        raise OSError(errno.EFBIG, os.strerror(errno.EFBIG), str(path))
+    return data
 
 
 def _read_begin(host: Shell, path: Path, size: int) -> bytes:
-    status, out, err = host.sh(f'[ -f "$1" ] || exit {MISSING}; exec head -c "$2" -- "$1"', path, size)
+    status, out, err = host.sh(MUST_BE_READABLE + '[ -f "$1" ] || exit 46; exec head -c "$2" -- "$1"', path, size)
     if status:
         number = _NOTE.get(status, errno.EINVAL)
-        raise OSError(number, os.strerror(number) if status in _NOTE else err, str(path))
+        raise OSError(number, os.strerror(number) if status in _NOTE else err or "not a regular file", str(path))
     return out
 
 
