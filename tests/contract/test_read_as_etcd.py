@@ -1,0 +1,107 @@
+"""Generated config files, flags and variables mean the same to requorum and to a real etcd."""
+
+import json
+import os
+import subprocess
+import tempfile
+from collections import Counter
+from pathlib import Path
+
+import pytest
+
+from lab import etcds
+from requorum.deployments import configfile, settings
+from requorum.deployments.systemd import unitsettings
+from requorum.deployments.systemd.values import SystemdDeployment
+from requorum.errors import RequorumError
+from requorum.hosts.connection import Here
+from tests.fixtures import hostfiles
+
+pytestmark = [pytest.mark.etcd, pytest.mark.timeout(900)]
+SAMPLES = [
+    pytest.param("", 30, id="sample"),
+    *(pytest.param(version, 300, marks=pytest.mark.versions) for version in ("3.4.23", "3.5.16", "3.6.16", "3.7.3")),
+]
+FIXED = {
+    "logger": "zap",
+    "listen-peer-urls": "http://127.0.0.1:0",
+    "listen-client-urls": "http://127.0.0.1:0",
+    "advertise-client-urls": "http://127.0.0.1:1",
+    "initial-cluster": "nobody=http://127.0.0.1:1",
+}
+"""etcd logs its settings and then exits, because it is not in the initial cluster."""
+CHANGES = {"initial-cluster-state": "existing", "initial-cluster-token": "1e3", "quota-backend-bytes": "4096000"}
+
+
+def by_etcd(etcd, words, variables):
+    """Return the settings that etcd logs, or None if it rejects them."""
+    with tempfile.TemporaryDirectory() as cwd:
+        done = subprocess.run([etcd, *words], env=variables, cwd=cwd, capture_output=True, timeout=60, check=False)
+    log = {row["msg"]: row for row in (json.loads(line) for line in done.stderr.splitlines() if line.startswith(b"{"))}
+    row = log.get("starting an etcd server")
+    tls = log.get("starting with peer TLS", {}).get("tls-info", "")
+    return row and {
+        **{key: row[key] for key in ("name", "force-new-cluster", "initial-cluster-state", "initial-cluster-token")},
+        "data-dir": os.path.join("/", row["data-dir"]),
+        "wal-dir": os.path.join("/", row["wal-dir"] or row["member-dir"] + "/wal"),
+        "quota-backend-bytes": str(row["quota-backend-bytes"]),
+        "peers": sorted(row["initial-advertise-peer-urls"]),
+        "certificate": tls.removeprefix("cert = ").partition(", key = ")[0],
+    }
+
+
+def by_requorum(words, variables):
+    unit = SystemdDeployment(unit="etcd.service", argv=("etcd", *words), environment=tuple(variables.items()))
+    try:
+        config = unitsettings.read_config(Here(), unit)
+    except RequorumError:
+        return None
+    hazards = {hazard.kind for hazard in config.hazards}
+    if hazards & {"invalid-value", "shadowed"} or not all(setting.known_in for setting in config.settings):
+        return None
+    return {
+        "name": config.name,
+        "force-new-cluster": "force-new-cluster" in hazards,
+        "initial-cluster-state": config.state,
+        "initial-cluster-token": config.token,
+        "data-dir": config.data_dir,
+        "wal-dir": config.wal_dir,
+        "quota-backend-bytes": str(config.quota),
+        "peers": sorted(config.peer_urls),
+        "certificate": "".join(config.certificates),
+    }
+
+
+@pytest.mark.parametrize(("version", "count"), SAMPLES)
+def test_config_files(tmp_path: Path, etcd_dir: Path, version: str, count: int) -> None:
+    """etcd also reads each edited file, and must see exactly the changes."""
+    etcd, path, accepted = (
+        (etcds.folder_of(version) if version else etcd_dir) / "etcd",
+        tmp_path / "etcd.yaml",
+        Counter(),
+    )
+    words = [f"--config-file={path}"]
+    for rng in hostfiles.cases(count):
+        raw = hostfiles.etcd_config(rng, FIXED)
+        path.write_bytes(raw)
+        expected = by_etcd(etcd, words, {})
+        assert by_requorum(words, {}) == expected, raw
+        accepted[bool(expected)] += 1
+        if expected:
+            path.write_bytes(configfile.edited(raw, CHANGES, str(path)))
+            assert by_etcd(etcd, words, {}) == expected | CHANGES, raw
+    print(f"{accepted[True]} accepted, {accepted[False]} rejected")
+    assert accepted[True] > count / 4
+
+
+@pytest.mark.parametrize(("version", "count"), SAMPLES)
+def test_flags_and_variables(etcd_dir: Path, version: str, count: int) -> None:
+    etcd, accepted = (etcds.folder_of(version) if version else etcd_dir) / "etcd", Counter()
+    for rng in hostfiles.cases(count):
+        words, variables = hostfiles.etcd_command(rng)
+        variables |= {settings.variable_of(name): value for name, value in FIXED.items()}
+        expected = by_etcd(etcd, words, variables)
+        assert by_requorum(words, variables) == expected, (words, variables)
+        accepted[bool(expected)] += 1
+    print(f"{accepted[True]} accepted, {accepted[False]} rejected")
+    assert accepted[True] > count / 5

@@ -1,0 +1,230 @@
+"""Generated files mean the same to requorum and to the real systemd, podman, docker and kubelet of a lab host.
+
+The round trips of CI call the ``compare_*`` functions with small counts, on the hosts that they have anyway.
+"""
+
+import dataclasses
+import json
+import re
+from pathlib import Path
+
+import pytest
+
+from lab import containers, etcds, kubernetes
+from requorum.deployments import envfile, hostfile, kubeletconfig, manifest
+from requorum.deployments.container import envlist
+from requorum.deployments.systemd import unitfile, unitwords
+from requorum.errors import RequorumError
+from requorum.hosts import units
+from requorum.hosts.connection import Here
+from tests.fixtures import hostfiles
+
+pytestmark = pytest.mark.timeout(1800)
+WORK = "/srv/generated"
+AMBIGUOUS = False
+"""The result for a file that requorum refuses because the versions of its program disagree."""
+CHANGES = {"ETCD_A": 'it\'s "$new" \\ `é`', "ETCD_NEW": "x"}
+
+
+def local(world, path):
+    """Return where a path of the first host is on this machine."""
+    return world.hosts[0].root / path.lstrip("/")
+
+
+def write(world, path, raw):
+    local(world, path).parent.mkdir(parents=True, exist_ok=True)
+    local(world, path).write_bytes(raw)
+
+
+def outputs(world, count, script):
+    """Run ``script`` on the host with each ``$n`` below ``count``, and return the outputs."""
+    loop = f"mkdir -p {WORK}; for n in $(seq 0 {count - 1}); do ({script}) >{WORK}/$n.out 2>{WORK}/$n.err; done; true"
+    world.lab.ssh(world.hosts[0].name, ["sudo", "sh", "-c", loop], timeout=1500)
+    return [hostfile.decode(local(world, f"{WORK}/{number}.out").read_bytes()) for number in range(count)]
+
+
+def unless_rejected(function, *args):
+    try:
+        return function(*args)
+    except kubeletconfig.Ambiguous:
+        return AMBIGUOUS
+    except RequorumError:
+        return None
+
+
+def generated_variables(pairs):
+    return dict(pair.split("=", 1) for pair in pairs if re.match(r"ETCD_[A-Z]+=", pair))
+
+
+def agree(what, inputs, ours, theirs):
+    rows = [row for row in zip(inputs, ours, theirs, strict=True) if row[1] is not AMBIGUOUS]
+    assert [row for row in rows if row[1] != row[2]][:3] == []
+    accepted = sum(row[2] is not None for row in rows)
+    print(f"{what}: {accepted} accepted, {len(rows) - accepted} rejected")
+    assert accepted > len(rows) / 5
+
+
+def compare_env_files(world, count):
+    texts, ours = [], []
+    for rng in hostfiles.cases(count):
+        text = hostfile.decode(hostfiles.env_file(rng))
+        if envfile.doubtful_line(text):
+            continue  # refused, because systemd's versions disagree
+        texts.append(text)
+        ours.append(unless_rejected(lambda text: envfile.check(text, "env") or envfile.parse(text), text))
+        if ours[-1] is not None:
+            texts.append(envfile.edited(text, CHANGES))
+            ours.append(ours[-1] | CHANGES)
+    for number, text in enumerate(texts):
+        write(world, f"{WORK}/{number}.env", hostfile.encode(text))
+    printed = outputs(world, len(texts), f"systemd-run -qGP -p EnvironmentFile={WORK}/$n.env /usr/bin/env -0")
+    pairs = [
+        dict(pair.split("=", 1) for pair in out.split("\0") if "ETCD_" in pair) if out else None for out in printed
+    ]
+    agree("env files", texts, ours, pairs)
+
+
+def compare_units(world, count):
+    write(world, f"{WORK}/dump", b'#!/bin/sh\nfor a; do printf "%s\\0" "$a"; done; printf "\\1"; env -0\n')
+    local(world, f"{WORK}/dump").chmod(0o755)
+    inputs = [hostfiles.unit_file(rng, f"{WORK}/dump") for rng in hostfiles.cases(count)]
+    for number, raw in enumerate(inputs):
+        path = f"/etc/systemd/system/generated{number}.service"
+        base = f"[Service]\nType=oneshot\nExecStart=/bin/false 'x'\nStandardOutput=truncate:{WORK}/dumped\n"
+        write(world, path, base.encode())
+        write(world, f"{path}.d/my settings.conf", raw)
+    printed = outputs(world, count, f"systemctl start generated$n && cat {WORK}/dumped")
+    shown = outputs(world, count, f"LC_ALL=C systemctl show -p {units._PROPERTIES} generated$n")
+    ours, theirs = [], []
+    for number, (out, block) in enumerate(zip(printed, shown, strict=True)):
+        unit = units._unit(
+            f"generated{number}.service", block.replace("/etc/systemd", str(local(world, "/etc/systemd")))
+        )
+        variables = unitfile.without_unset(dict(unit.environment), unit.unset)
+        own = unless_rejected(unitfile.command, unit, unitfile.lines_of(Here(), unit))
+        ours.append(
+            own and ((unitwords.expanded(own.words, variables) if own.expands else list(own.words))[1:], variables)
+        )
+        words, _, pairs = out.partition("\1")
+        theirs.append((words.split("\0")[:-1], generated_variables(pairs.split("\0"))) if out else None)
+    agree("units", inputs, ours, theirs)
+
+
+def compare_engine(world, count):
+    engine, inputs, ours = world.lab.options.engine, [], []
+
+    def read(raw):
+        lines = [line for _, line in envlist.assignments(raw, engine, "env")]
+        pairs = [pair for line in lines for pair in envlist.resolve(line, engine, {"ETCD_B": "inherited"}).items()]
+        return generated_variables(map("=".join, pairs))
+
+    for rng in hostfiles.cases(count):
+        inputs.append(hostfiles.env_file(rng))
+        ours.append(unless_rejected(read, inputs[-1]))
+        if ours[-1] is not None:
+            inputs.append(envlist.edited(inputs[-1], CHANGES, engine, "env"))
+            ours.append(ours[-1] | CHANGES)
+    for number, raw in enumerate(inputs):
+        write(world, f"{WORK}/{number}.env", raw)
+    image = containers.image_of(etcds.version_in(Path(world.lab.options.etcd_dir)))
+    create = f"ETCD_B=inherited {engine} create --pull never --net host --env-file {WORK}/$n.env {image} etcd"
+    printed = outputs(world, len(inputs), f"id=$({create}) && {engine} inspect $id && {engine} rm $id >&2")
+    agree(
+        engine,
+        inputs,
+        ours,
+        [generated_variables(json.loads(out)[0]["Config"]["Env"]) if out else None for out in printed],
+    )
+
+
+def compare_kubelet_configs(world, count):
+    """A second kubelet logs its merged configuration, and then exits because it cannot create its lock file."""
+    defaults = {
+        "staticPodPath": "",
+        "podLogsDir": "/var/log/pods",
+        "containerRuntimeEndpoint": "unix:///run/containerd/containerd.sock",
+        "imageGCHighThresholdPercent": 85,
+    }
+    inputs, ours, theirs = [], [], []
+
+    def compared(config):
+        hard = {
+            signal: (config["evictionHard"] or {}).get(signal) for signal in ("nodefs.available", "imagefs.available")
+        }
+        return hard | {
+            key: str(config.get(key) or value).removeprefix(str(local(world, "/"))) for key, value in defaults.items()
+        }
+
+    for number, rng in enumerate(hostfiles.cases(count)):
+        names = [
+            "main",
+            *rng.sample(["d/10.conf", "d/9.conf", "d/9/a.conf", "d/.a.conf", "d/z.yaml"], rng.randint(1, 3)),
+        ]
+        inputs.append({name: hostfiles.kubelet_config(rng) for name in names})
+        for name, raw in inputs[-1].items():
+            write(world, f"{WORK}/{number}/{name}", raw)
+        folder = local(world, f"{WORK}/{number}")
+        config = unless_rejected(kubeletconfig.read, Here(), f"{folder}/main", f"{folder}/d")
+        ours.append(config and compared(config))
+    flags = f"--config {WORK}/$n/main --config-dir {WORK}/$n/d --cert-dir {WORK}/pki --lock-file /nonexistent/lock"
+    for out in outputs(world, count, f"kubelet {flags} -v5 --logging-format json 2>&1"):
+        logged = [
+            json.loads(line)["configuration"] for line in out.splitlines() if '"msg":"KubeletConfiguration"' in line
+        ]
+        theirs.append(
+            compared({key[0].lower() + key[1:]: value for key, value in logged[0].items()}) if logged else None
+        )
+    agree("kubelet configurations", inputs, ours, theirs)
+
+
+def compare_manifests(world, count):
+    """kubelet lists the pods that it decoded, as canonical JSON. Every second manifest is edited first."""
+    node, inputs, ours = world.hosts[0].name, [], []
+    changes = {"initial-cluster-state": "existing", "initial-cluster-token": "on", "name": "a$(b)"}
+
+    def read(raw):
+        pod = unless_rejected(manifest.read, raw, "pod")
+        return pod and dataclasses.replace(pod, name="", made=())
+
+    def listed():
+        pods = json.loads(world.lab.kubectl("get", "--raw", f"/api/v1/nodes/{node}/proxy/pods"))["items"]
+        return {
+            pod["metadata"]["name"].removesuffix(f"-{node}"): pod | {"apiVersion": "v1", "kind": "Pod"} for pod in pods
+        }
+
+    for number, rng in enumerate(hostfiles.cases(count)):
+        raw = hostfiles.manifest(rng, f"generated{number}")
+        pod = read(raw)
+        if pod and number % 2:
+            raw, pod = manifest.edited(raw, changes, "pod"), dataclasses.replace(pod, settings=pod.settings | changes)
+        inputs.append(raw)
+        ours.append(pod)
+    last = b"apiVersion: v1\nkind: Pod\nmetadata: {name: last}\n"
+    last += b"spec: {nodeSelector: {a: b}, containers: [{name: a, image: localhost/none}]}"
+    for number, raw in enumerate([*inputs, last]):
+        write(world, f"/etc/kubernetes/manifests/generated{number}", raw)
+    world.wait(lambda: "last" in listed(), "kubelet has read the last manifest", seconds=600)
+    pods = listed()
+    for path in local(world, "/etc/kubernetes/manifests").glob("generated*"):
+        path.unlink()
+    decoded = [pods.get(f"generated{number}") for number in range(count)]
+    agree("manifests", inputs, ours, [pod and (read(json.dumps(pod).encode()) or "accepted") for pod in decoded])
+
+
+def test_systemd(up):
+    world = up(hosts=1)
+    compare_env_files(world, 500)
+    compare_units(world, 300)
+
+
+@pytest.mark.parametrize("engine", ["podman", "docker"])
+def test_engine(up, engine):
+    compare_engine(up(hosts=1, engine=engine), 80)
+
+
+@pytest.mark.kubeadm
+@pytest.mark.parametrize("version", [kubernetes.VERSION, kubernetes.RECENT])
+def test_kubelet(up, version):
+    world = up(hosts=1, kubeadm=True, kubernetes=version, etcd_dir=str(etcds.folder_of(kubernetes.ETCD[version])))
+    compare_kubelet_configs(world, 250)
+    compare_manifests(world, 150)
