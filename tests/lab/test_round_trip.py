@@ -4,6 +4,7 @@ import pytest
 
 from lab import kubernetes
 
+from . import test_host_files as host_files
 from .test_kubernetes import deploy, listed, made_by, works, written
 from .test_layouts import recover_and_roll_back, there_and_back
 from .test_off_switch import do, reboot, shut_down, whole
@@ -25,12 +26,16 @@ def off_and_on(world):
 def test_systemd(world):
     there_and_back(world)
     off_and_on(world)
+    host_files.compare_env_files(world, 30)
+    host_files.compare_units(world, 20)
 
 
 @pytest.mark.parametrize("options", [{"engine": "podman"}, {"no_python": ("node2",)}], ids=["container", "no python"])
 def test_other_hosts(up, options):
     """The shutdown comes first, which saves a second recovery."""
     world = up(**options)
+    if "engine" in options:
+        host_files.compare_engine(world, 5)
     off_and_on(world)
     recover_and_roll_back(world)
 
@@ -59,3 +64,5 @@ def test_kubeadm(up):
     off_and_on(world)
     assert listed(world, "node3").items() >= (first | second).items()
     works(world, 3)
+    host_files.compare_kubelet_configs(world, 10)
+    host_files.compare_manifests(world, 15)
