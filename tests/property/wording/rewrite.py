@@ -17,6 +17,10 @@ KEPT = (
     "etcd/output.py",
     "etcd/binaries.py",
     "deployments/flagnames.py",
+    "deployments/valuetypes.py",
+    "deployments/goyaml/scalars.py",
+    "deployments/envfile.py",
+    "hosts/etcdargs.py",
 )
 """Modules that hold what other programs or earlier releases wrote, and the commands, whose headings are keys."""
 
