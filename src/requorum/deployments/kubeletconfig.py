@@ -13,6 +13,7 @@ from requorum.hosts.connection import Connection
 
 MAX_DROP_INS = 1000
 _FIND_SECONDS = 20.0
+_KIND = "KubeletConfiguration"
 _PATHS = ("staticPodPath", "podLogsDir")
 _SHAPE = {
     **dict.fromkeys((*_PATHS, "containerRuntimeEndpoint"), str),
@@ -35,38 +36,44 @@ def read(host: Connection, path: str, drop_in_dir: str) -> dict[str, Any]:
     """
     config: dict[str, Any] = {}
     if path:
-        config = _patched({}, _fields(_load(host, path)))
+        parsed = _load(host, path)
+        kubeobject.check(parsed, "kubelet.config.k8s.io/v1beta1", _KIND, _SHAPE)
+        config = _patched({}, _fields(parsed))
         for key in _PATHS:
             if config.get(key):
                 config[key] = os.path.normpath(os.path.join(os.path.dirname(path), config[key]))
     if config.pop("mergeDefaultEvictionSettings", False) or "evictionHard" not in config:
         config["evictionHard"] = {**thresholds.DEFAULT_EVICTION, **config.get("evictionHard", {})}
-    main = config
+    main, set_by = config, {}
     for drop_in in _drop_ins(host, drop_in_dir) if drop_in_dir else ():
         patch = _load(host, str(drop_in))
         _check_drop_in(patch, main)
         config = _patched(config, _fields(patch))
+        set_by.update(dict.fromkeys(_fields(patch), patch))
+    for key, patch in set_by.items():  # kubelet checks types only after the merge
+        kubeobject.check(patch, "", _KIND, {key: _SHAPE[key]})
     config.pop("mergeDefaultEvictionSettings", None)
     return {"evictionHard": {}, **config}
 
 
 def _load(host: Connection, path: str) -> document.Document:
-    parsed = document.load(hostfile.read(host, path), path, detect_json=True)
-    kubeobject.check(parsed, "kubelet.config.k8s.io/v1beta1", "KubeletConfiguration", _SHAPE)
-    return parsed
+    return document.load(hostfile.read(host, path), path, detect_json=True)
 
 
 def _check_drop_in(patch: document.Document, main: Mapping[str, Any]) -> None:
-    """Refuse a key in the wrong case, and a null over the main file's value.
+    """Refuse what kubelet rejects, a key in the wrong case, and a null or another type over the main file's value.
 
-    kubelet 1.31 merges drop-ins into its internal field names and 1.34 into the public ones, which changes both.
+    kubelet 1.31 merges drop-ins into its internal field names and 1.34 into the public ones, which changes the last two.
     """
+    kubeobject.check(patch, "", _KIND, {})
+    if patch.repeated_line:
+        raise kubeobject.rejected(f"{patch.path}:{patch.repeated_line}", "a drop-in must not repeat a key")
     spellings = {key.lower(): key for key in _SHAPE}
     for key, node in patch.root.value.items():
         name = spellings.get(key.lower())
-        if name and (key != name or (node.value is None and name in main)):
+        if name and (key != name or (name in main and type(node.value) is not type(main[name]))):
             raise Ambiguous(
-                f"{patch.path}:{node.line}: the effect of this key depends on kubelet's version: write {name} with a value"
+                f"{patch.path}:{node.line}: the effect of this key depends on kubelet's version: write {name} with a valid value"
             )
 
 
@@ -86,9 +93,9 @@ def _drop_ins(host: Connection, directory: str) -> list[Path]:
     return sorted(map(Path, names), key=lambda path: path.parts)
 
 
-def _patched(base: Mapping[str, Any], patch: Mapping[str, Any]) -> dict[str, Any]:
+def _patched(base: object, patch: Mapping[str, Any]) -> dict[str, Any]:
     """Apply a JSON merge patch (RFC 7386): mappings are merged, and null removes a key."""
-    result = dict(base)
+    result = dict(base) if isinstance(base, dict) else {}
     for key, value in patch.items():
         if value is None:
             result.pop(key, None)

@@ -69,6 +69,8 @@ class Document:
     is_json: bool
     root: Node
     aliases: tuple[Node, ...]
+    repeated_line: int
+    """The line of a key that its mapping already has, or 0."""
 
     def with_text(self, text: str) -> "Document":
         """Parse ``text`` as a new version of this file; raises RequorumError."""
@@ -111,7 +113,15 @@ def _parse(text: str, path: str, bom: bytes, is_json: bool) -> Document:
         raise RequorumError(f"{path}:{line}: not YAML: {err.problem}", hint=hint) from err
     except ValueError as err:
         raise RequorumError(f"{path}:{builder.nonfinite_line or builder.line}: not YAML: {err}", hint=hint) from err
-    return Document(path=path, text=text, bom=bom, is_json=is_json, root=root, aliases=tuple(builder.aliases))
+    return Document(
+        path=path,
+        text=text,
+        bom=bom,
+        is_json=is_json,
+        root=root,
+        aliases=tuple(builder.aliases),
+        repeated_line=builder.repeated_line,
+    )
 
 
 def _too_deep(where: str) -> hostfile.OverLimit:
@@ -129,6 +139,7 @@ class _Builder:
         self.aliases: list[Node] = []
         self.line = 1
         self.nonfinite_line = 0
+        self.repeated_line = 0
 
     def line_at(self, index: int) -> int:
         return bisect.bisect_right(self._breaks, index) + 1
@@ -208,6 +219,8 @@ class _Builder:
                 raise ValueError("a key must be a string, a number or a boolean")
             else:
                 name = key.value if isinstance(key.value, str) else json.dumps(key.value)
+                if name in entries:
+                    self.repeated_line = key.line
                 entries[name] = replace(_overlay(entries.get(name), node) if self._is_json else node, line=key.line)
         return entries
 

@@ -22,15 +22,15 @@ def type_field(data: Mapping[str, Any], name: str) -> Any:
 
 
 def check(document: Document, api_version: str, kind: str, shape: Mapping[str, Any]) -> None:
-    """Raise RequorumError unless the document is such an object.
+    """Raise RequorumError unless the document is such an object. An empty ``api_version`` allows any.
 
     ``shape`` maps each key to a type, a nested shape, or a list of one of those. Other keys are ignored; null always fits.
     """
     _check(document.root, shape, "the document", document.path)
     data = document.root.plain() or {}
     for name, wanted in (("apiVersion", api_version), ("kind", kind)):
-        if type_field(data, name) != wanted:
-            raise _rejected(document.path, f"{name} must be {wanted}")
+        if wanted and type_field(data, name) != wanted:
+            raise rejected(document.path, f"{name} must be {wanted}")
 
 
 def _check(node: Node, shape: Any, name: str, path: str) -> None:
@@ -39,7 +39,7 @@ def _check(node: Node, shape: Any, name: str, path: str) -> None:
     wanted = shape if isinstance(shape, type) else type(shape)
     actual = type(node.value)
     if actual is not wanted:
-        raise _rejected(f"{path}:{node.line}", f"{name} must be {_NAMES[wanted]}")
+        raise rejected(f"{path}:{node.line}", f"{name} must be {_NAMES[wanted]}")
     if isinstance(shape, list):
         for item in node.value:
             _check(item, shape[0], f"each item of {name}", path)
@@ -48,5 +48,6 @@ def _check(node: Node, shape: Any, name: str, path: str) -> None:
             _check(child, shape.get(key, shape.get(ANY_KEY)), key if key in shape else f"each value of {name}", path)
 
 
-def _rejected(where: str, problem: str) -> RequorumError:
+def rejected(where: str, problem: str) -> RequorumError:
+    """Return the error for a file that kubelet does not load."""
     return RequorumError(f"{where}: kubelet rejects this file: {problem}", hint="fix the file and rerun the command")
