@@ -8,6 +8,7 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+from requorum.abridge import abridged
 from requorum.errors import RequorumError, Unreachable, UsageError
 from requorum.etcd import binaries
 from requorum.etcd.binaries import Binaries
@@ -77,7 +78,7 @@ def opened(at: Where, powered_off: Sequence[str] = ()) -> Iterator[World]:
     """Open the hosts that were named; they are connected to when they are first asked something."""
     inventory = at.inventory()
     for note, names in _grouped(inventory.notes).items():
-        at.tell(f"note: {', '.join(names) + ': ' if names else ''}{note}")
+        at.tell(f"note: {abridged(names) + ': ' if names else ''}{note}")
     plain = any(not host.etcd.supervised for host in inventory.hosts)
     _require_linux_binaries(at, plain=plain)
     programs = find_programs(at.etcd_dir, inventory) if plain or at.etcd_dir else None

@@ -3,6 +3,7 @@
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
 
+from requorum.abridge import abridged
 from requorum.survey.evidence import (
     SHORT,
     STARTUP,
@@ -152,7 +153,7 @@ def left_cordoned(survey: Survey) -> str:
     """What to type where there are such nodes; else empty."""
     if (last := newest(survey.members)) is None or not cordoned(survey):
         return ""
-    return f"the shutdown of {when(last)} cordoned {', '.join(last.cordoned)}: requorum startup uncordons them"
+    return f"the shutdown of {when(last)} cordoned {abridged(last.cordoned)}: requorum startup uncordons them"
 
 
 def when(certificate: PowerOff) -> str:
