@@ -1,41 +1,38 @@
-"""Nodes cordoned, drained and uncordoned, and what runs on them. Every function raises RequorumError where kubectl fails."""
+"""List and drain nodes, and list what runs on them. Every function raises RequorumError where kubectl fails."""
 
-import json
 import math
-from collections.abc import Sequence
+from collections.abc import Iterator
 
 from requorum.hosts import programs
 from requorum.kubernetes.kubectl import SECONDS, Kubectl
-from requorum.kubernetes.objects import MANAGER, Object, Objects
+from requorum.kubernetes.objects import Object
 
 DRAIN = ("--ignore-daemonsets", "--delete-emptydir-data")
 """Never ``--force``: a pod that no controller makes again would be lost."""
+LEASE_PAGE_SIZE = 2500
+"""A lease is less than a tenth of the size of a node."""
 
 
 def listed(kubectl: Kubectl) -> tuple[Object, ...]:
-    """Every node, those of the control plane last."""
-    return tuple(
-        sorted(kubectl.get(Objects, "nodes", "--show-managed-fields").items, key=lambda one: one.control_plane)
-    )
+    """Return every node, those of the control plane last."""
+    return tuple(sorted(kubectl.items("/api/v1/nodes"), key=lambda node: node.control_plane))
 
 
-def workloads(kubectl: Kubectl) -> tuple[Object, ...]:
-    """Every Deployment, StatefulSet and DaemonSet."""
-    return kubectl.get(Objects, "deployments,statefulsets,daemonsets", "--all-namespaces").items
+def workloads(kubectl: Kubectl) -> Iterator[Object]:
+    """Yield every Deployment, StatefulSet and DaemonSet."""
+    for resource in ("deployments", "statefulsets", "daemonsets"):
+        yield from kubectl.items(f"/apis/apps/v1/{resource}")
+
+
+def rollouts(kubectl: Kubectl) -> tuple[Object, ...]:
+    """Return the workloads whose rollout is under way."""
+    return tuple(workload for workload in workloads(kubectl) if workload.rolling_out)
 
 
 def heartbeats(kubectl: Kubectl) -> dict[str, str | None]:
-    """When each kubelet renewed its lease last."""
-    leases = kubectl.get(Objects, "leases", "--namespace=kube-node-lease").items
+    """Return when each kubelet last renewed its lease."""
+    leases = kubectl.items("/apis/coordination.k8s.io/v1/namespaces/kube-node-lease/leases", page_size=LEASE_PAGE_SIZE)
     return {lease.name: lease.spec.renew_time for lease in leases}
-
-
-def cordon(kubectl: Kubectl, names: Sequence[str], *, on: bool) -> None:
-    """Cordon or uncordon nodes, in this order."""
-    if names:
-        patch = json.dumps({"spec": {"unschedulable": on}})
-        words = ("patch", f"--field-manager={MANAGER}", "--type=merge", f"--patch={patch}", "--", "nodes", *names)
-        kubectl.tell(*words, seconds=SECONDS + len(names))
 
 
 def drain(kubectl: Kubectl, name: str, seconds: float) -> str:
@@ -50,5 +47,5 @@ def drain(kubectl: Kubectl, name: str, seconds: float) -> str:
 
 def pods_on(kubectl: Kubectl, name: str) -> list[str]:
     """The pods that are bound to a node, as ``namespace/name``."""
-    pods = kubectl.get(Objects, "pods", "--all-namespaces", f"--field-selector=spec.nodeName={name}").items
+    pods = kubectl.items("/api/v1/pods", selector=f"spec.nodeName={name}")
     return [f"{pod.metadata.namespace}/{pod.name}" for pod in pods]

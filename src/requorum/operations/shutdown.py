@@ -90,7 +90,8 @@ def _plan(
     survey, silent = _surveyed(world, powered_off, within)
     verdict, absent = surveys.judged(survey).verdict, (*powered_off, *silent)
     workers = fetch.workers_of(world.inventory)
-    off = plans.with_members(world, survey, [name for name in absent if name not in {one.name for one in workers}])
+    worker_names = {worker.name for worker in workers}
+    off = plans.with_members(world, survey, [name for name in absent if name not in worker_names])
     try:
         before = earlier.look(survey, world.connections, take_over=take_over)
     except RequorumError as err:
@@ -100,6 +101,7 @@ def _plan(
     others = checks.other_clusters(world, survey, max(CHECKS * within, LEAST_REACH_SECONDS)) if alone else {}
     wanted = replace(
         wanted,
+        cordoned=poweroff.cordoned(survey),
         not_stopped=checks.answering_unseen(world, survey),
         shared=tuple(sorted({name for names in others.values() for name in names})),
         workers=tuple(host for host in workers if host.name not in powered_off),

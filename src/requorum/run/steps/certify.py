@@ -8,6 +8,7 @@ from requorum.hosts.connection import Here
 from requorum.hosts.everywhere import at_once
 from requorum.procedures import shutdown
 from requorum.procedures.values import Plan
+from requorum.reasons import Reason, reasons_of
 from requorum.run import journal as journals
 from requorum.run import power
 from requorum.run.context import Context
@@ -22,6 +23,7 @@ from requorum.verdict.witnesses import runs_now
 
 ELSEWHERE = Path("/var/lib/requorum")
 """Where a host without a member keeps its copy."""
+_UNRELATED_TO_DATA = ("rollout-in-progress", "nodes-not-in-inventory", "worker-unreachable")
 
 
 def by_hand(_: Plan, __: None) -> tuple[str, ...]:
@@ -42,9 +44,14 @@ def do(context: Context, _: None) -> PowerOff:
     others = {host.name for host in plan.hosts if host.pods or host.services} - {member.host for member in plan.members}
     for name in others - context.journal.left_out.keys():
         poweroff.write(context.connections[name], ELSEWHERE / f"{plan.cluster}-{poweroff.NAME}", made)
-    if made.snapshots and not made.doubts and not plan.warnings:
+    if made.snapshots and not made.doubts and all(map(_allows_pruning, reasons_of(plan))):
         at_once(lambda member: back_up.prune(context, member), context.members)
     return made
+
+
+def _allows_pruning(warning: Reason) -> bool:
+    """Return whether a warning casts no doubt on the new snapshot. Some clusters get such a warning at every shutdown."""
+    return warning.code in _UNRELATED_TO_DATA or (warning.code, warning.subject) == ("upgrade-in-progress", "kubelet")
 
 
 def _certificate(context: Context, survey: Survey) -> PowerOff:

@@ -1,6 +1,6 @@
 """Cordon every node that is not cordoned yet, so that the first to come back does not get all the pods."""
 
-from requorum.kubernetes import nodes
+from requorum.kubernetes import cordons, nodes
 from requorum.procedures.values import Plan
 from requorum.reasons import Reason
 from requorum.run import power
@@ -16,13 +16,21 @@ def by_hand(_: Plan, __: None) -> tuple[str, ...]:
 def do(context: Context, _: None) -> Outcome:
     """Returns the nodes that a shutdown has cordoned, and leaves those that somebody else had."""
 
+    def go_on() -> None:
+        context.go_on()
+        if power.spare(context) <= 0:
+            raise TimeoutError("the time ran out")
+
     def cordon() -> Outcome:
         if (kubectl := power.kubectl(context)) is None:
             return Outcome()
         every = nodes.listed(kubectl)
-        nodes.cordon(kubectl, [node.name for node in every if not node.spec.unschedulable], on=True)
-        before = tuple(node.name for node in every if node.spec.unschedulable and not node.cordoned_by_us)
-        return Outcome(done=tuple(node.name for node in every if node.name not in before), left=before)
+        cordons.change(kubectl, [node for node in every if not node.spec.unschedulable], cordon=True, go_on=go_on)
+        recorded = set(context.plan.power.cordoned)
+        others = dict.fromkeys(
+            node.name for node in every if node.spec.unschedulable and not node.cordoned_by_us(recorded)
+        )
+        return Outcome(done=tuple(node.name for node in every if node.name not in others), left=tuple(others))
 
     return power.optional(context, Reason(code="nodes-not-cordoned", text="not every node was cordoned"), cordon)
 

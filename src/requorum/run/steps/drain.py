@@ -3,11 +3,13 @@
 import time
 from concurrent.futures import ThreadPoolExecutor
 
+from requorum.abridge import abridged_warnings
 from requorum.errors import RequorumError
+from requorum.hosts.everywhere import process_limit
 from requorum.kubernetes import nodes
 from requorum.kubernetes.kubectl import Kubectl
 from requorum.procedures.values import Plan
-from requorum.reasons import Reason, add_warnings, with_warnings
+from requorum.reasons import Reason, add_warnings, reasons_of, with_warnings
 from requorum.run import power
 from requorum.run.context import Context
 from requorum.run.power import Outcome
@@ -33,9 +35,10 @@ def do(context: Context, _: None) -> Outcome:
     )
     if not outcome.left or context.plan.power.force:
         return outcome
-    question = "\n".join([*outcome.warnings, "If you go on, those pods end with their machines."])
+    warnings = abridged_warnings(reasons_of(outcome))
+    question = "\n".join([*warnings, "If you go on, those pods end with their machines."])
     if context.yes or not context.ask(question):
-        raise RequorumError("; ".join(outcome.warnings), hint="requorum shutdown without --drain leaves those pods")
+        raise RequorumError("; ".join(warnings), hint="requorum shutdown without --drain leaves those pods")
     return outcome
 
 
@@ -47,7 +50,7 @@ def _all(context: Context) -> Outcome:
     held: dict[str, str] = {}
     for last in (False, True):
         names = [node.name for node in ready if node.control_plane == last]
-        with ThreadPoolExecutor(AT_ONCE) as pool:
+        with ThreadPoolExecutor(process_limit(AT_ONCE)) as pool:
             held.update(zip(names, pool.map(lambda name: _one(context, kubectl, name, deadline), names), strict=True))
     result = Outcome(
         done=tuple(name for name, why in held.items() if not why),

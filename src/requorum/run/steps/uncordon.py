@@ -1,9 +1,12 @@
 """Wait for the nodes, then uncordon those that a shutdown has cordoned, and no others."""
 
+import shlex
+import time
+
 from requorum.errors import RequorumError
-from requorum.kubernetes import nodes
+from requorum.kubernetes import cordons, nodes
 from requorum.kubernetes.kubectl import SECONDS, Kubectl
-from requorum.kubernetes.objects import some
+from requorum.kubernetes.objects import Object, some
 from requorum.procedures.values import Plan
 from requorum.proof import aftercare
 from requorum.reasons import Reason, add_warnings, with_warnings
@@ -13,10 +16,18 @@ from requorum.run.power import Outcome
 from requorum.run.steps import prove_return
 from requorum.run.steptype import StepType
 
+NAMES_PER_LINE = 50
+MAX_POD_LOOKUPS = 10
+"""The pods are named for this many missing nodes. Each lookup can make the API server scan all pods."""
+
 
 def by_hand(plan: Plan, _: None) -> tuple[str, ...]:
-    cordoned = " ".join(plan.power.cordoned)
-    return ("kubectl wait --for=condition=Ready nodes --all", f"kubectl uncordon {cordoned or 'NODE…'}")
+    names = plan.power.cordoned
+    lines = [
+        shlex.join(["kubectl", "uncordon", *names[start : start + NAMES_PER_LINE]])
+        for start in range(0, len(names), NAMES_PER_LINE)
+    ]
+    return ("kubectl wait --for=condition=Ready nodes --all", *(lines or ["kubectl uncordon NODE…"]))
 
 
 def do(context: Context, _: None) -> Outcome:
@@ -36,35 +47,58 @@ def do(context: Context, _: None) -> Outcome:
 
 
 def _uncordon(context: Context, kubectl: Kubectl) -> Outcome:
-    """A node still says Ready from before the outage: only a heartbeat since counts. One that stays away is uncordoned too, for
-    its own taint keeps pods off it, and its network may need a pod that waits for a node."""
-    before = power.until(context, lambda: nodes.heartbeats(kubectl), SECONDS)
-
-    def away() -> list[str]:
-        now = nodes.heartbeats(kubectl)
-        return [
-            node.name for node in nodes.listed(kubectl) if not node.ready or now.get(node.name) == before.get(node.name)
-        ]
-
-    gone = power.until(context, away, context.plan.power.ready_seconds, lambda names: not names)
-    every = nodes.listed(kubectl)
-    ours = [node.name for node in every if node.cordoned_by_us]
-    power.until(context, lambda: nodes.cordon(kubectl, ours, on=False), SECONDS)
+    """Uncordon missing nodes too: a taint keeps pods off them, and their network may need a pod that waits for a node."""
+    every, missing = _wait_for_nodes(context, kubectl)
+    recorded = set(context.plan.power.cordoned)
+    ours = [node for node in every if node.cordoned_by_us(recorded)]
+    power.until(context, lambda: cordons.change(kubectl, ours, cordon=False, go_on=context.go_on), SECONDS)
     result = Outcome(
-        done=tuple(ours),
-        left=tuple(node.name for node in every if node.spec.unschedulable and not node.cordoned_by_us),
-        notes=(f"{len(every) - len(gone)} of {len(every)} nodes are Ready",),
+        done=tuple(node.name for node in ours),
+        left=tuple(node.name for node in every if node.spec.unschedulable and not node.cordoned_by_us(recorded)),
+        notes=(f"{len(every) - len(missing)} of {len(every)} nodes are Ready",),
     )
-    return with_warnings(result, (_not_back(kubectl, name) for name in gone))
+    pods = {name: _describe_pods(kubectl, name) for name in missing[:MAX_POD_LOOKUPS]}
+    return with_warnings(result, (_not_back(name, pods.get(name, "")) for name in missing))
 
 
-def _not_back(kubectl: Kubectl, name: str) -> Reason:
-    pods = nodes.pods_on(kubectl, name)
-    bound = f", nor are its pods ({some(pods)})" if pods else ""
+def _wait_for_nodes(context: Context, kubectl: Kubectl) -> tuple[tuple[Object, ...], list[str]]:
+    """Return all nodes, and the names of those that did not come back in time.
+
+    A Ready condition may date from before the outage, so it counts only after a new heartbeat. Until the heartbeats
+    arrive only the leases are polled, which are much smaller than the nodes.
+    """
+    before = power.until(context, lambda: nodes.heartbeats(kubectl), SECONDS)
+    deadline = time.monotonic() + context.plan.power.ready_seconds
+    names = [node.name for node in power.until(context, lambda: nodes.listed(kubectl), SECONDS)]
+
+    def silent() -> set[str]:
+        now = nodes.heartbeats(kubectl)
+        return {name for name in names if now.get(name) == before.get(name)}
+
+    stale = power.until(context, silent, max(deadline - time.monotonic(), 0), lambda found: not found)
+    every = power.until(
+        context,
+        lambda: nodes.listed(kubectl),
+        max(deadline - time.monotonic(), 0),
+        lambda found: all(node.ready for node in found),
+    )
+    return every, [node.name for node in every if not node.ready or node.name in stale]
+
+
+def _describe_pods(kubectl: Kubectl, name: str) -> str:
+    try:
+        pods = nodes.pods_on(kubectl, name)
+    except RequorumError as err:
+        return f", and its pods could not be listed ({err.message})"
+    return f", nor are its pods ({some(pods)})" if pods else ""
+
+
+def _not_back(name: str, pods: str) -> Reason:
+    delete = shlex.join(["kubectl", "delete", "node", name])
     return Reason(
         code="node-not-ready",
         subject=name,
-        text=f"node {name} is not back{bound}: switch it on; if it is gone for good: kubectl delete node {name}",
+        text=f"node {name} is not back{pods}: switch it on; if it is gone for good: {delete}",
     )
 
 

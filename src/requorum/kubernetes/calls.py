@@ -1,0 +1,45 @@
+"""The kubectl calls whose size grows with the cluster. Runs on the hosts: Python 3.8, standard library only."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Mapping, Sequence
+from typing import Any
+
+from requorum.errors import RequorumError
+from requorum.hosts import programs
+from requorum.hosts.bounds import made_of_parts, within
+
+_WITH_INPUT = 'input=$1; shift; printf %s "$input" | "$@"'
+
+
+@within(600.0)
+@made_of_parts
+def kubectl_get(argv: Sequence[str], *, fields: Mapping[str, Any], env: Mapping[str, str], seconds: float) -> str:
+    """Run kubectl and return only ``fields`` of the JSON that it prints. The API server cannot select fields itself."""
+    output = programs.run(argv, seconds=seconds, env=env).out
+    try:
+        return json.dumps(select(json.loads(output), fields), separators=(",", ":"))
+    except (ValueError, RecursionError) as err:
+        raise RequorumError(f"kubectl did not print valid JSON: {err}") from err
+
+
+def select(value: Any, fields: Mapping[str, Any]) -> Any:
+    """Keep the keys in ``fields``, which maps each key to the fields to keep below it. Null counts as absent."""
+    if isinstance(value, list):
+        return [select(item, fields) for item in value]
+    if isinstance(value, dict):
+        return {key: select(value[key], below) for key, below in fields.items() if value.get(key) is not None}
+    return value
+
+
+@within(600.0)
+@made_of_parts
+def kubectl_patch(argv: Sequence[str], *, nodes: Sequence[str], env: Mapping[str, str], seconds: float) -> None:
+    """Run ``kubectl patch`` on some nodes.
+
+    kubectl first fetches each node that is named as an argument, at five requests a second. It neither fetches nor
+    throttles objects that it reads from standard input.
+    """
+    stubs = "\n".join(json.dumps({"apiVersion": "v1", "kind": "Node", "metadata": {"name": name}}) for name in nodes)
+    programs.run(["sh", "-c", _WITH_INPUT, "sh", stubs, *argv, "--filename=-"], seconds=seconds, env=env)

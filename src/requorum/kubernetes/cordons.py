@@ -1,0 +1,77 @@
+"""Cordon and uncordon many nodes concurrently."""
+
+import json
+import math
+import threading
+from collections.abc import Callable, Iterator, Sequence
+from typing import Any
+
+from requorum.hosts import programs
+from requorum.hosts.everywhere import at_once, process_limit
+from requorum.kubernetes import nodes
+from requorum.kubernetes.kubectl import Kubectl
+from requorum.kubernetes.objects import MANAGER, Object
+
+PROCESSES = 8
+"""On a host without Python each takes an ssh session, of which sshd allows ten per connection by default."""
+MIN_BATCH = 20
+MAX_BATCH = 250
+"""A batch travels as one argument. With the longest node names that is 80 kB, and Linux allows 128 KiB."""
+ATTEMPTS = 3
+_OWNER = {
+    "manager": MANAGER,
+    "operation": "Update",
+    "apiVersion": "v1",
+    "fieldsType": "FieldsV1",
+    "fieldsV1": {"f:spec": {"f:unschedulable": {}}},
+}
+
+
+def change(kubectl: Kubectl, targets: Sequence[Object], *, cordon: bool, go_on: Callable[[], object] = str) -> None:
+    """Cordon or uncordon nodes, the control plane last; raises RequorumError.
+
+    Rejected patches are retried, and nodes that were deleted meanwhile are skipped. ``go_on`` is called before each
+    batch, and raises to stop the work.
+    """
+    stopped = threading.Event()
+    rejections: list[programs.ProgramError] = []
+
+    def send(batch: tuple[list[str], str]) -> None:
+        try:
+            if not stopped.is_set():
+                go_on()
+                kubectl.patch_nodes(*batch)
+        except programs.ExitedNonZero as err:
+            rejections.append(err)
+        except BaseException:
+            stopped.set()  # every further batch would wait for the same timeout
+            raise
+
+    with kubectl.reporting():
+        for _ in range(ATTEMPTS):
+            rejections.clear()
+            for control_plane in (False, True):
+                group = [node for node in targets if node.control_plane == control_plane]
+                at_once(send, _batches(group, cordon=cordon), limit=process_limit(PROCESSES))
+            if not rejections:
+                return
+            names = {node.name for node in targets}
+            targets = [
+                node for node in nodes.listed(kubectl) if node.name in names and node.spec.unschedulable != cordon
+            ]
+        if targets:
+            raise rejections[0]
+
+
+def _batches(targets: Sequence[Object], *, cordon: bool) -> Iterator[tuple[list[str], str]]:
+    """Yield node names with their patch, in batches that keep all processes busy to the end."""
+    rounds = max(math.ceil(len(targets) / (PROCESSES * MAX_BATCH)), 1)
+    size = max(math.ceil(len(targets) / (PROCESSES * rounds)), MIN_BATCH)
+    for tracked in (True, False):
+        patch: dict[str, Any] = {"spec": {"unschedulable": cordon}}
+        if cordon and not tracked:
+            # The API server records no owner on an object without managedFields, unless the request supplies one.
+            patch["metadata"] = {"managedFields": [_OWNER]}
+        names = [node.name for node in targets if bool(node.metadata.managed_fields) == tracked]
+        for start in range(0, len(names), size):
+            yield names[start : start + size], json.dumps(patch)
