@@ -4,19 +4,23 @@ ssh itself says where it looks a key up (``ssh -G``), and fetches the keys, what
 key that the operator has not accepted.
 """
 
+import contextlib
 import os
 import re
 import subprocess
 import tempfile
+import time
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
-from requorum.hosts import activity, openssh
+from requorum.hosts import activity, logins, openssh
 from requorum.hosts.address import Address
-from requorum.hosts.everywhere import at_once
+from requorum.hosts.everywhere import at_once, process_limit
 
 SECONDS = 20.0
+LOOKUPS = 8
+"""The number of concurrent lookups in known_hosts files."""
 UNCHECKED = ("no", "off", "false", "accept-new")
 _ENTRY = re.compile(r"\d+ (?P<print>\S+) .* \((?P<kind>[A-Z0-9-]+)\)")
 
@@ -38,8 +42,8 @@ def record(addresses: Mapping[str, Address], accept: Callable[[str], bool]) -> N
     remote = {name: address for name, address in addresses.items() if not address.local}
     ways = {address.via.host: address.via for address in remote.values() if address.via is not None}
     for some in (ways, remote):
-        found = [new for new in at_once(_unrecorded, some.items()) if new is not None]
-        asked = [new for new in at_once(_with_key, found) if new.lines]
+        found = [new for new in at_once(_unrecorded, some.items(), limit=process_limit(LOOKUPS)) if new is not None]
+        asked = [new for new in at_once(_with_key, found, limit=process_limit()) if new.lines]
         if asked and accept(_question(asked)):
             for new in asked:
                 _write(new)
@@ -77,7 +81,9 @@ def _with_key(new: _New) -> _New:
         # ssh hands out a key only by accepting it: into this file, which no connection looks at, and without logging in.
         first = [f"UserKnownHostsFile={path}", "GlobalKnownHostsFile=/dev/null", "StrictHostKeyChecking=accept-new"]
         first += ["UpdateHostKeys=no", "PreferredAuthentications=none"]
-        _run([*openssh.client_args(new.address, Path("none"), master=False, first=first), "true"])
+        argv = [*openssh.client_args(new.address, Path("none"), master=False, first=first), "true"]
+        with contextlib.suppress(openssh.Dropped, OSError, subprocess.SubprocessError):  # the login will report it
+            logins.retrying(lambda: _fetch_key(new, argv, path))
         lines = path.read_text() if path.is_file() else ""
         prints = _ENTRY.findall(_run(["ssh-keygen", "-l", "-f", str(path)])) if lines else []
     return _New(
@@ -87,6 +93,19 @@ def _with_key(new: _New) -> _New:
         lines=lines,
         fingerprint=", ".join(f"{kind} {fingerprint}" for fingerprint, kind in prints),
     )
+
+
+def _fetch_key(new: _New, argv: Sequence[str], path: Path) -> None:
+    """Run ssh to store a host's key in ``path``; raises Dropped."""
+    with logins.LIMITER.slot():
+        began = time.monotonic()
+        done = subprocess.run(argv, capture_output=True, timeout=SECONDS, check=False, stdin=subprocess.DEVNULL)
+    seconds = time.monotonic() - began
+    error = openssh.login_error(new.name, new.address, done.stderr.decode(errors="replace"), seconds)
+    if path.is_file():
+        logins.LIMITER.succeeded(seconds)
+    elif isinstance(error, openssh.Dropped):
+        raise error
 
 
 def _write(new: _New) -> None:

@@ -4,10 +4,13 @@ One process for each host carries the agent and is the master of the connection;
 """
 
 import contextlib
+import errno
 import os
+import re
 import shlex
 import subprocess
 import threading
+import time
 from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
 from typing import IO, Protocol
@@ -40,19 +43,43 @@ HINTS = (
     ),
     ("host key verification failed", "type the same on a terminal: there you are asked about new host keys"),
     ("permission denied", "is the right key in the agent (ssh-add -l), and the user right?"),
-    ("a password is required", "sudo wants a password there: add --ask-become-pass"),
-    ("incorrect password", "the sudo password is wrong there"),
+    # sudo and sudo-rs word these differently.
+    (
+        "a password is required|interactive authentication is required|interaction is required",
+        "sudo wants a password there: add --ask-become-pass",
+    ),
+    (
+        "incorrect password|sorry, try again|incorrect authentication attempt|authentication failed, try again",
+        "the sudo password is wrong there",
+    ),
     (
         "you must have a tty",
         "its sudoers has requiretty: add `Defaults:USER !requiretty` there, or log in as root",
     ),
-    ("may not run sudo", "log in as a user who may become root there"),
+    (
+        "may not run |not allowed to execute|not in the sudoers file|afraid i can't do that",
+        "log in as a user who may become root there",
+    ),
     ("could not resolve hostname", "is the name right in the inventory?"),
     ("connection refused", "is it still booting? --wait 10m waits for it"),
     ("timed out", "is it still booting? --wait 10m waits for it"),
     ("no route to host", "is it still booting? --wait 10m waits for it"),
     (UNRESOLVED, RESOLVE_HINT),
 )
+"""Patterns for the lower-cased error output, each with its hint. The first match counts."""
+_CLOSED = re.compile(r"(kex|ssh)_exchange_identification: |Connection (closed|reset) by \S+ port ")
+_NO_ANSWER = re.compile(r"connect to host |timed out|stdio forwarding failed")
+_PERMANENT = re.compile(r"not found|no such file|authentication failures|unable to negotiate|prohibited")
+DROP_SECONDS = 2.5
+"""A server drops a login at once. A proxy that closes later has been waiting for the host: ARP gives up after 3 s."""
+
+
+class Dropped(Unreachable):
+    """a server closed the connection before the login, as sshd does beyond its MaxStartups"""
+
+
+class NoAnswer(Unreachable):
+    """the host's ssh port refused the connection, or did not answer"""
 
 
 def client_args(address: Address, control: Path, *, master: bool, first: Sequence[str] = ()) -> list[str]:
@@ -125,14 +152,24 @@ class Session:
                 start_new_session=True,
             )
         except OSError as err:
-            raise Unreachable(f"ssh cannot be run: {err.strerror}", hint="install the OpenSSH client") from err
+            hints: dict[int | None, str] = {
+                errno.ENOENT: "install the OpenSSH client",
+                errno.EMFILE: "raise this machine's limit on open files (ulimit -n)",
+                errno.EAGAIN: "raise this machine's limit on processes (ulimit -u)",
+            }
+            raise Unreachable(f"ssh cannot be run: {err.strerror}", hint=hints.get(err.errno, "")) from err
+        self.started = False
+        """Whether the command is known to have started on the host."""
+        self._launched = self._last_error = time.monotonic()
         self._said: list[bytes] = []
         self._on_error_line = on_error_line
         self._begun = False
         self._listener = threading.Thread(target=self._listen, daemon=True)
         self._listener.start()
+        # After a wrong password sudo reads two more lines, and would wait for one that is missing.
+        attempts = [password, "#"] if password else []
         with contextlib.suppress(OSError):
-            self.stdin.write("\n".join([as_line(command), *([password] if password else []), MARK, ""]).encode())
+            self.stdin.write("\n".join([as_line(command), *attempts, MARK, ""]).encode())
             self.stdin.flush()
 
     @property
@@ -148,16 +185,33 @@ class Session:
         noise = 0
         while not self._begun and noise < MOST_NOISE:
             line = self.process.stdout.readline(MOST_NOISE)
-            self._begun = not line or line.endswith(f"{MARK}\n".encode())
+            self.started = line.endswith(f"{MARK}\n".encode())
+            self._begun = self.started or not line
             noise += len(line)
         if not self._begun:
             self.process.kill()
         return self.process.stdout
 
+    def wait_for_start(self, seconds: float) -> bool:
+        """Wait for the login and sudo, and return whether the command has started. Kills ssh after ``seconds``."""
+        timer = killer(self, seconds)
+        try:
+            return self.stdout.readable() and self.started
+        finally:
+            timer.cancel()
+
+    def failure(self, name: str, address: Address, output: str = "") -> Unreachable:
+        """Return the error for a session that has ended too early. ``output`` explains it if standard error is empty."""
+        errors = self.said() or output
+        if self.started:
+            return Unreachable(_message(name, errors), hint=hint_of(address, errors), hosts=(name,))
+        return login_error(name, address, errors, self._last_error - self._launched)
+
     def _listen(self) -> None:
         assert self.process.stderr is not None
         with self.process.stderr as lines:
             while line := lines.readline(4096):
+                self._last_error = time.monotonic()
                 self._said.append(line)
                 del self._said[:-50]
                 self._on_error_line(line.decode(errors="replace").strip())
@@ -189,11 +243,26 @@ def killer(session: Session, seconds: float) -> threading.Timer:
     return timer
 
 
-def why(name: str, address: Address, said: str) -> Unreachable:
-    """What ssh said, as an error with a hint."""
-    lines = [line.strip() for line in said.splitlines() if line.strip()]
-    text = lines[-1] if lines else "the connection ended without a word"
-    return Unreachable(f"{name}: {text}", hint=hint_of(address, said), hosts=(name,))
+def login_error(name: str, address: Address, errors: str, seconds: float) -> Unreachable:
+    """Return the error for a login that failed after ``seconds`` with this error output."""
+    lowered = errors.lower()
+    kind = Unreachable
+    if _NO_ANSWER.search(lowered) and not _PERMANENT.search(lowered):
+        kind = NoAnswer
+    elif _CLOSED.search(errors) and not (_PERMANENT.search(lowered) or _known_hint(errors)):
+        kind = Dropped if seconds < DROP_SECONDS else NoAnswer
+    return kind(_message(name, errors), hint=hint_of(address, errors), hosts=(name,))
+
+
+def _message(name: str, errors: str) -> str:
+    """Return the last line that names a cause. After a proxy's error, ssh adds only that the connection closed."""
+    lines = [line.strip() for line in errors.splitlines() if line.strip()]
+    causes = [line for line in lines if not _CLOSED.match(line)]
+    return f"{name}: {(causes or lines or ['the connection ended without a word'])[-1]}"
+
+
+def _known_hint(errors: str) -> str:
+    return next((hint for pattern, hint in HINTS if re.search(pattern, errors.lower())), "")
 
 
 def login(address: Address) -> str:
@@ -208,8 +277,7 @@ def hint_of(address: Address, said: str) -> str:
     port = ["-p", str(address.port)] if address.port else []
     by_hand = shlex.join(["ssh", *port, f"{address.user}@{address.host}" if address.user else address.host])
     known = shlex.quote(f"[{address.host}]:{address.port}" if address.port not in (0, 22) else address.host)
-    hint = next((hint for words, hint in HINTS if words in said.lower()), f"try it by hand: {by_hand}")
-    return hint.replace("HOST", known)
+    return _known_hint(said).replace("HOST", known) or f"try it by hand: {by_hand}"
 
 
 class Opener(Protocol):

@@ -10,7 +10,7 @@ from requorum.hosts import net
 from requorum.hosts.everywhere import at_once, in_time
 from requorum.inventory.inventory import Host, neighbours
 from requorum.kubernetes import nodes, objects
-from requorum.operations import check, hosts
+from requorum.operations import check, workers
 from requorum.operations.hosts import Where, World
 from requorum.procedures import shutdown as procedure
 from requorum.procedures.values import Power
@@ -68,16 +68,20 @@ def check_workers(at: Where, wanted: Power, back_by: datetime.date | None) -> li
     that has ended."""
     if not wanted.workers or not (wanted.poweroff or back_by):
         return []
-    with hosts.connected({host.name: host.address for host in wanted.workers}, at) as ways:
-        silent = hosts.absent(ways)
-        against = [
-            Reason(code="worker-unreachable", subject=name, text=f"the worker {name} cannot be reached: {why}")
-            for name, why in silent.items()
-        ]
-        if back_by:
-            names = [name for name in ways.names() if name not in silent]
-            read = at_once(lambda name: of_kubernetes(ways[name]), names)
-            against += procedure.expiring(dict(zip(names, read, strict=True)), _end_of(back_by))
+    addresses = {host.name: host.address for host in wanted.workers}
+    results = workers.ask(addresses, lambda host: of_kubernetes(host) if back_by else (), at)
+    against = [
+        Reason(
+            code="worker-unreachable",
+            subject=name,
+            text=f"the worker {name} cannot be reached: {workers.describe(name, result)}",
+        )
+        for name, result in results.items()
+        if isinstance(result, Exception)
+    ]
+    if back_by:
+        certificates = {name: result for name, result in results.items() if not isinstance(result, Exception)}
+        against += procedure.expiring(certificates, _end_of(back_by))
     return against
 
 
@@ -112,8 +116,8 @@ def check_cluster(
         ways = [world.connections[host.name] for host in survey.hosts if not host.unreachable]
         kubectl = kubectl_for(check.serving(world, survey)[0], wanted.kubeconfig, ways) if proof else None
         if kubectl:
-            every, workloads = at_once(lambda listed: listed(kubectl), (nodes.listed, nodes.workloads))
-            pointed_out += objects.under_way(every, workloads)
+            every, rolling = at_once(lambda listed: listed(kubectl), (nodes.listed, nodes.rollouts))
+            pointed_out += objects.under_way(every, rolling)
             pointed_out += _unnamed(world, [node.name for node in every]) if wanted.poweroff else ()
         elif proof and (wanted.drain or wanted.kubeconfig):
             against.append(

@@ -102,16 +102,9 @@ def _start_each(
     operator.gate_presence()
     if wake:
         inventory = hosts.each_cluster(at)[0].inventory()
-        every = [
-            host for host in (*inventory.hosts, *inventory.workers) if not {host.name, host.member} & {*powered_off}
-        ]
-        with hosts.connected(
-            {host.name: host.address for host in every}, replace(at, wait=0, accept=None)
-        ) as connections:
-            asleep = hosts.absent(connections)
-        at.tell(f"waking {', '.join(asleep) or 'nobody: every host answers'}")
-        for fault in machines.wake(wake, [host for host in every if host.name in asleep]):
-            at.tell(f"warning: {fault}")
+        skipped = set(powered_off)
+        every = [host for host in (*inventory.hosts, *inventory.workers) if not {host.name, host.member} & skipped]
+        machines.wake_unreachable(wake, every, at)
         at = replace(at, wait=at.wait or BOOT_SECONDS)
     with contextlib.nullcontext([*opened]) if opened else hosts.opened_each(at, powered_off) as worlds:
         workers = {host.name for host in worlds[0].inventory.workers}

@@ -1,0 +1,109 @@
+"""Do one short job on each of thousands of hosts, with a bounded number of processes, threads and descriptors.
+
+Each host gets one login and one root shell, which ends with its job. No agent is sent, so the job can use only what works
+on a host without Python.
+"""
+
+import contextlib
+import math
+import os
+import signal
+import threading
+import time
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass, field, replace
+from pathlib import Path
+from typing import TypeVar
+
+from requorum.errors import RequorumError
+from requorum.hosts import activity, logins, openssh, programs, trace
+from requorum.hosts.address import Address
+from requorum.hosts.connection import HELLO_SECONDS, Connection, Here, socket_directory
+from requorum.hosts.everywhere import at_once, process_limit
+from requorum.hosts.rootshells import RootShells
+from requorum.hosts.shell import Shell
+
+R = TypeVar("R")
+
+
+def sweep(
+    addresses: Mapping[str, Address], job: Callable[[Connection], R], password: str, deadline: float = math.inf
+) -> dict[str, R | Exception]:
+    """Return the result of ``job`` for each host, or the error that prevented it.
+
+    At ``deadline``, on the monotonic clock, every unfinished host gets a TimeoutError. If dead hosts could use up that
+    time, all hosts first get a short connect timeout. Those that do not answer get a second try in half of the time that
+    is left, and keep their first error if that is not enough.
+    """
+    limit = process_limit()
+    settings = _Settings(password=password, deadline=deadline)
+
+    def visit(names: Sequence[str], using: _Settings) -> dict[str, R | Exception]:
+        found = at_once(lambda name: _visit(name, addresses[name], job, using), names, limit=limit)
+        return dict(zip(names, found, strict=True))
+
+    share = (deadline - time.monotonic()) / 2 * limit / max(len(addresses), 1)
+    if len(addresses) <= limit or share >= openssh.CONNECT_SECONDS:
+        return visit([*addresses], settings)
+    results = visit([*addresses], replace(settings, connect_seconds=share, retry_seconds=share))
+    again = [name for name, result in results.items() if isinstance(result, openssh.NoAnswer | openssh.Dropped)]
+    retried = visit(again, replace(settings, deadline=(time.monotonic() + deadline) / 2))
+    return results | {name: result for name, result in retried.items() if not isinstance(result, TimeoutError)}
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class _Settings:
+    password: str = field(repr=False)
+    deadline: float
+    connect_seconds: float = openssh.CONNECT_SECONDS
+    retry_seconds: float = math.inf
+
+
+def _visit(name: str, address: Address, job: Callable[[Connection], R], settings: _Settings) -> R | Exception:
+    result: R | Exception
+    if time.monotonic() >= settings.deadline:
+        return TimeoutError("the time ran out before it was reached")
+    try:
+        with contextlib.ExitStack() as cleanup, activity.waiting(name, lambda: "ssh"):
+            result = job(Here(name) if address.local else _connect(name, address, settings, cleanup))
+    except (RequorumError, OSError, programs.ProgramError) as err:
+        result = err.with_traceback(None)  # thousands of tracebacks would keep their sessions in memory
+    # A job cannot tell a session that the deadline has ended from a host that went away.
+    return result if time.monotonic() < settings.deadline else TimeoutError("the time ran out")
+
+
+def _connect(name: str, address: Address, settings: _Settings, cleanup: contextlib.ExitStack) -> Shell:
+    def log_in(script: str, words: Sequence[str]) -> openssh.Session:
+        command = openssh.as_root(script, words, password=bool(settings.password))
+        with contextlib.ExitStack() as attempt:
+            control = Path(attempt.enter_context(socket_directory()), "0")
+            timeout = math.ceil(max(settings.connect_seconds, logins.LIMITER.overdue_seconds))
+            argv = openssh.client_args(address, control, master=True, first=[f"ConnectTimeout={timeout}"])
+            trace.command("this machine", argv)
+            session = logins.start(
+                lambda: openssh.Session(argv, command, settings.password), control, settings.deadline
+            )
+            attempt.callback(session.end)
+            attempt.callback(_kill, session)
+            if math.isfinite(settings.deadline):
+                timer = threading.Timer(settings.deadline - time.monotonic(), _kill, [session])
+                timer.start()
+                attempt.callback(timer.cancel)
+            if session.wait_for_start(HELLO_SECONDS):
+                cleanup.enter_context(attempt.pop_all())
+                return session
+        raise session.failure(name, address)
+
+    def opener(script: str, words: Sequence[str]) -> openssh.Session:
+        give_up = min(settings.deadline, time.monotonic() + settings.retry_seconds)
+        return logins.retrying(lambda: log_in(script, words), give_up)
+
+    shells = RootShells(name, opener)
+    shells.prepare()
+    return Shell(name, opener, shells)
+
+
+def _kill(session: openssh.Session) -> None:
+    """End ssh and its proxy command, which would otherwise wait for a dead host for minutes."""
+    with contextlib.suppress(OSError):
+        os.killpg(session.process.pid, signal.SIGKILL)

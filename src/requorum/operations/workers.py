@@ -1,0 +1,40 @@
+"""Query hosts that are never surveyed, of which there may be thousands."""
+
+import time
+from collections.abc import Callable, Mapping
+from typing import TypeVar
+
+from requorum.abridge import abridged
+from requorum.errors import RequorumError, Unreachable
+from requorum.hosts import hostkeys
+from requorum.hosts.address import Address
+from requorum.hosts.connection import Connection
+from requorum.hosts.sweep import sweep
+from requorum.operations.hosts import WAIT_STEP, Where
+
+R = TypeVar("R")
+
+
+def ask(addresses: Mapping[str, Address], job: Callable[[Connection], R], at: Where) -> dict[str, R | Exception]:
+    """Return the result or error of a read-only job on each host. Asks about new host keys, and honors ``at.wait``."""
+    if at.accept is not None:
+        hostkeys.record(addresses, at.accept)
+    password, deadline = at.password(), time.monotonic() + at.wait
+    results = sweep(addresses, job, password)
+    announced = False
+    while time.monotonic() < deadline:
+        missing = {name: addresses[name] for name, result in results.items() if isinstance(result, Unreachable)}
+        if not missing:
+            break
+        if not announced:
+            at.tell(f"waiting for {abridged([*missing])}")
+            announced = True
+        time.sleep(WAIT_STEP)
+        results |= sweep(missing, job, password)
+    return results
+
+
+def describe(name: str, error: Exception) -> str:
+    """Return an error's message and hint, without the host's name."""
+    hint = f" ({error.hint})" if isinstance(error, RequorumError) and error.hint else ""
+    return str(error).removeprefix(f"{name}: ") + hint
