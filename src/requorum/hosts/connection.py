@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import IO, ParamSpec, Protocol, Self, TypeVar
 
 from requorum.errors import Unreachable
-from requorum.hosts import activity, bundle, busy, openssh, system, trace
+from requorum.hosts import activity, bundle, busy, logins, openssh, system, trace
 from requorum.hosts.address import Address
 from requorum.hosts.channel import Channel
 from requorum.hosts.everywhere import at_once
@@ -164,10 +164,10 @@ class OverSsh:
         """The agent there; a plain shell where there is no Python to run one."""
         with self._gate:
             if self._shell is not None:
-                self._keep_master()
+                logins.retrying(self._keep_master)
                 return self._shell
             if self._channel is None or not self._channel.alive:
-                session, has_python = self._open()
+                session, has_python = logins.retrying(self._open)
                 if not has_python:
                     self._shell = Shell(self.name, self._session, self._shells)
                     self._adopt_master(session)
@@ -219,14 +219,14 @@ class OverSsh:
         argv = openssh.client_args(self.address, self.control, master=True)
         script = "echo $$; exec cat > /dev/null"
         command = openssh.as_root(script, [], password=bool(self.password), tag=self._tag)
-        master = openssh.Session(argv, command, self.password, self._on_error_line)
+        master = self._start_master(argv, command)
         timer = openssh.killer(master, HELLO_SECONDS)
         with activity.waiting(self.name, self._login_stage):
             ready = master.stdout.readline(4096)
         timer.cancel()
         if not ready.strip().isdigit():
             master.end()
-            raise openssh.why(self.name, self.address, master.said())
+            raise master.failure(self.name, self.address)
         self._master_pid = int(ready)
         self._adopt_master(master)
 
@@ -256,7 +256,10 @@ class OverSsh:
         self._master_tag = secrets.token_hex(8)
         words = [bundle.BOOT, f"{openssh.TAG}={tag_of(self._master_tag)}"]
         command = openssh.as_root(self._pythons.script(), words, password=bool(self.password))
-        return openssh.Session(argv, command, self.password, self._on_error_line)
+        return self._start_master(argv, command)
+
+    def _start_master(self, argv: list[str], command: str) -> openssh.Session:
+        return logins.start(lambda: openssh.Session(argv, command, self.password, self._on_error_line), self.control)
 
     def _open(self) -> tuple[openssh.Session, bool]:
         """Log in; return the session, and whether an agent has said hello on it."""
@@ -279,7 +282,7 @@ class OverSsh:
         # Once an agent has run here, the shell is no substitute: it would not wait for that agent's unfinished work.
         if self._channel is None and self._pythons.drop_broken(session.said()):
             return self._open()
-        raise openssh.why(self.name, self.address, session.said() or banner)
+        raise session.failure(self.name, self.address, banner)
 
     def hold(self, path: str) -> None:
         """Be the only one that acts there, on every connection from now on."""
@@ -334,7 +337,7 @@ class OverSsh:
             self._master = None
 
 
-def _socket_directory() -> tempfile.TemporaryDirectory[str]:
+def socket_directory() -> tempfile.TemporaryDirectory[str]:
     """Create a private directory for control sockets, in /tmp if TMPDIR is too long or has a ``%``, which ssh would expand."""
     parent = tempfile.gettempdir()
     usable = len(os.fsencode(parent)) <= _MAX_TMPDIR_BYTES and "%" not in parent
@@ -347,7 +350,7 @@ class Connections:
     def __init__(self, addresses: Mapping[str, Address], password: str = "", tell: Tell = str) -> None:
         if local := [name for name, address in addresses.items() if address.local]:
             system.require_linux(f"a local host ({', '.join(local)})")
-        self._folder = _socket_directory() if len(local) < len(addresses) else None
+        self._folder = socket_directory() if len(local) < len(addresses) else None
         folder = Path(self._folder.name) if self._folder else Path()
         self._all: dict[str, Connection] = {
             name: Here(name, tell) if address.local else OverSsh(name, address, folder / str(number), password, tell)
