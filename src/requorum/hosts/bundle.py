@@ -51,6 +51,8 @@ SENT = (
     "deployments/values.py",
     "deployments/*/__init__.py",
     "deployments/*/values.py",
+    "kubernetes/__init__.py",
+    "kubernetes/calls.py",
     "survey/__init__.py",
     "survey/applied.py",
     "survey/around.py",

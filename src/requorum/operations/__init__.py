@@ -47,6 +47,7 @@ MODULES = (
     "together",
     "undo",
     "ups",
+    "workers",
 )
 
 
