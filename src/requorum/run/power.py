@@ -94,7 +94,8 @@ def kubectl(context: Context) -> Kubectl | None:
     """The way to the cluster's Kubernetes, which may just be starting; None where it has none. Raises RequorumError."""
     plan = context.plan
     hosts = [context.connections[host.name] for host in plan.hosts if host.name not in context.journal.left_out]
-    patient = math.isinf(context.deadline) and any(host.pods or host.services for host in plan.hosts)
+    expected = plan.power.cordoned or any(host.pods or host.services for host in plan.hosts)
+    patient = math.isinf(context.deadline) and expected
     seconds = 6 * prove.CALL_SECONDS if patient else 0
     return until(context, lambda: kubectl_for(context.asked_of(plan.speaker), plan.power.kubeconfig, hosts), seconds)
 
