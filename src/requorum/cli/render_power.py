@@ -3,9 +3,11 @@
 from collections.abc import Iterable, Mapping, Sequence
 
 from requorum import errors
+from requorum.abridge import abridged, abridged_warnings
 from requorum.cli import following, options, render, screen
 from requorum.procedures.shutdown import waves
 from requorum.procedures.values import Plan
+from requorum.reasons import reasons_of
 from requorum.reports.power import Maintenance, Measured, Shutdown, Startup
 from requorum.reports.survey import SurveyAndVerdict
 from requorum.run import runbook
@@ -28,13 +30,13 @@ def plan(planned: Plan, *, commands: bool = False) -> None:
         _power_off(planned, commands=commands)
     for line in () if commands else runbook.hook_lines(planned):
         screen.say(line)
-    _remarks(planned.warnings)
+    _remarks(abridged_warnings(reasons_of(planned)))
 
 
 def _power_off(planned: Plan, *, commands: bool) -> None:
     """The machines go off after the run's last phase, one group after another."""
     for number, hosts in enumerate(waves(planned), len(planned.phases) + 1):
-        screen.console().item(f"{number:2}. ", f"power off the machines ({', '.join(hosts)})")
+        screen.console().item(f"{number:2}. ", f"power off the machines ({abridged(hosts)})")
         if commands:
             screen.say(*(f"    [{host}] systemctl poweroff" for host in hosts))
 
@@ -74,17 +76,16 @@ def _shutdown(done: Shutdown) -> None:
     boot = "fenced: no boot starts it" if certificate and certificate.held else "what is enabled starts by itself"
     _facts(
         {
-            "going off": f"{', '.join(done.off)} (no longer answering)" if done.off else "",
+            "going off": f"{abridged(done.off)} (no longer answering)" if done.off else "",
             "goes last": done.last and f"{done.last}, this machine, in a few seconds",
             "on waking": "nothing starts by itself" if done.suspend else "",
             "next boot": boot if certificate and not done.suspend else "",
         }
     )
-    _remarks(done.warnings, done.notes)
+    _remarks(abridged_warnings(reasons_of(done)), done.notes)
     if done.safe:
-        screen.console().print(
-            f"safe to {'suspend' if done.suspend else 'switch off'} now, in this order: {', '.join(done.safe)}"
-        )
+        names = ", ".join(done.safe) if done.off else abridged(done.safe)  # name every host that --poweroff left on
+        screen.console().print(f"safe to {'suspend' if done.suspend else 'switch off'} now, in this order: {names}")
 
 
 def _certified(certificate: PowerOff, earlier: bool) -> dict[str, str]:
@@ -100,7 +101,7 @@ def _certified(certificate: PowerOff, earlier: bool) -> dict[str, str]:
         "data": f"revision {certificate.revision}" + (f", hash {certificate.hash}{at}" if certificate.hash else ""),
         "certified": f"{when(certificate)} by {certificate.by}",
         "snapshot": "; ".join(f"{path} on {', '.join(hosts)}" for path, hosts in paths.items()),
-        "cordoned": ", ".join(certificate.cordoned),
+        "cordoned": abridged(certificate.cordoned),
     }
 
 
@@ -128,12 +129,12 @@ def startup(done: Startup, output: str) -> int:
                 if proof
                 else "",
                 "data": same if done.as_certified else "",
-                "uncordoned": ", ".join(done.uncordoned),
-                "cordoned": f"{', '.join(done.left_cordoned)} (not by a shutdown)" if done.left_cordoned else "",
+                "uncordoned": abridged(done.uncordoned),
+                "cordoned": f"{abridged(done.left_cordoned)} (not by a shutdown)" if done.left_cordoned else "",
                 "kept": f"copies of the disks, until requorum cleanup {done.recovery.run}" if done.recovery else "",
             }
         )
-        _remarks(done.warnings, done.notes)
+        _remarks(abridged_warnings(reasons_of(done)), done.notes)
     return errors.DONE_WITH_WARNINGS if done.warnings else errors.DONE
 
 

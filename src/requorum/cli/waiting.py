@@ -13,6 +13,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 
 import click.termui
 
+from requorum.abridge import abridged
 from requorum.cli import log, text
 from requorum.hosts import activity
 
@@ -142,7 +143,7 @@ def _wait_lines(waits: Sequence[activity.Activity], silence: float) -> list[str]
     lines = []
     for action, group in by_action.items():
         seconds = time.monotonic() - min(wait.began for wait in group)
-        lines.append(f"waiting for {', '.join(wait.host for wait in group)} ({seconds:.0f} s): {action}")
+        lines.append(f"waiting for {abridged([wait.host for wait in group])} ({seconds:.0f} s): {action}")
     if lines:
         return lines
     last = activity.latest()

@@ -4,6 +4,7 @@ import datetime
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import replace
 
+from requorum.abridge import abridged, abridged_warnings
 from requorum.errors import Refused
 from requorum.procedures import make
 from requorum.procedures.replace import serves, would_not_restart
@@ -242,7 +243,7 @@ def shutdown_plan(
     roles = {member.name: "keep" for member in survey.members if understood(member)}
     if not roles or (against and not power.force):
         raise Refused(
-            f"not shut down: {'; '.join(texts(against)) or 'no member was found'}",
+            f"not shut down: {'; '.join(abridged_warnings(against)) or 'no member was found'}",
             code="shutdown-unsafe",
             changed="nothing was changed",
             hint="requorum check says what helps; --powered-off HOST names a host that is off already; --force stops what can be "
@@ -332,7 +333,7 @@ def announcement(plan: Plan) -> str:
     if power.drain:
         lines.append("Every node is drained: its pods are evicted, and their emptyDir volumes deleted.")
     if power.poweroff:
-        lines.append(f"Then these are SWITCHED OFF: {'; then '.join(map(', '.join, waves(plan)))}.")
+        lines.append(f"Then these are SWITCHED OFF: {'; then '.join(map(abridged, waves(plan)))}.")
     return "\n".join(lines)
 
 
