@@ -18,7 +18,7 @@ from typing import Any
 
 import click
 
-from lab import benchfiles, benchinventory, benchmemory, benchpower, byhand, filler
+from lab import benchfiles, benchinventory, benchmemory, benchnodes, benchpower, byhand, filler
 from lab import load as loads
 from lab.kubespray import MAIN
 from lab.lab import Lab
@@ -82,6 +82,25 @@ bench.add_command(benchinventory.command)
 def bench_memory(keys: int) -> None:
     """The memory of each of requorum's processes while it reads a large db in full, here and on a host."""
     click.echo(json.dumps(benchmemory.measure(keys), indent=1))
+
+
+@bench.command("nodes")
+@click.option(
+    "--nodes",
+    "counts",
+    type=click.IntRange(1, 20_000),
+    multiple=True,
+    default=(500, 5000),
+    show_default=True,
+    help="The number of nodes; may be repeated.",
+)
+def bench_nodes(counts: tuple[int, ...]) -> None:
+    """Time and memory of a shutdown and a startup against a real API server with many nodes."""
+    try:
+        etcd_dir = Path(Options().checked().etcd_dir)
+        click.echo(json.dumps({"runs": [benchnodes.measure(count, etcd_dir) for count in counts]}, indent=1))
+    except LabError as err:
+        raise click.ClickException(str(err)) from err
 
 
 @bench.command("lab")

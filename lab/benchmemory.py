@@ -57,8 +57,8 @@ def _peaks(argv: Sequence[str], given: bytes) -> list[int]:
         source.seek(0)
         child = subprocess.Popen(argv, stdin=source, stdout=subprocess.PIPE, text=True)
         while child.poll() is None:
-            for pid in _family(child.pid):
-                peaks[pid] = max(peaks.get(pid, 0), _peak(pid))
+            for pid in family_of(child.pid):
+                peaks[pid] = max(peaks.get(pid, 0), peak_of(pid))
             time.sleep(EACH)
     out, _ = child.communicate()
     if child.returncode or '"error"' in out:
@@ -66,7 +66,7 @@ def _peaks(argv: Sequence[str], given: bytes) -> list[int]:
     return sorted((peak // 1000 for peak in peaks.values()), reverse=True)
 
 
-def _family(pid: int) -> Iterator[int]:
+def family_of(pid: int) -> Iterator[int]:
     """A process, and those below it."""
     yield pid
     try:
@@ -75,10 +75,10 @@ def _family(pid: int) -> Iterator[int]:
     except OSError:
         return  # it has ended
     for child in children:
-        yield from _family(child)
+        yield from family_of(child)
 
 
-def _peak(pid: int) -> int:
+def peak_of(pid: int) -> int:
     """The highest resident size that a process has had, in kB."""
     try:
         lines = Path(f"/proc/{pid}/status").read_text().splitlines()

@@ -85,12 +85,13 @@ def by_requorum(lab: Lab) -> dict[str, Seconds]:
         for command in ("shutdown", "startup"):
             began = time.monotonic()
             run = requorum(command, "--yes", "--confirm", cluster)
-            total, phases = time.monotonic() - began, _phases(Path(state, "runs", run, "journal.jsonl"))
+            total, phases = time.monotonic() - began, phases_of(Path(state, "runs", run, "journal.jsonl"))
             measured[command] = {"checks": total - sum(phases.values()), **phases, "total": total}
         return measured
 
 
-def _phases(journal: Path) -> Seconds:
+def phases_of(journal: Path) -> Seconds:
+    """Return the duration of each kind of step in a journal."""
     times: dict[str, list[float]] = {}
     for line in map(json.loads, journal.read_text().splitlines()):
         if kind := line["step"].partition("/")[0].partition("-")[2].replace("-", " "):

@@ -1,0 +1,126 @@
+"""A real kube-apiserver on a one-member etcd, both on loopback. Needs no root."""
+
+import http.client
+import json
+import secrets
+import select
+import ssl
+import subprocess
+import threading
+import time
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from pathlib import Path
+from typing import Any
+
+from lab import certificates, kubernetes
+from lab.programs import LabError
+from requorum.rehearsal import cluster
+
+START_SECONDS = 300.0
+NODES = "/api/v1/nodes"
+LEASES = "/apis/coordination.k8s.io/v1/namespaces/kube-node-lease/leases"
+
+
+class ApiServer:
+    """The server and a client for it. ``inventory`` and ``kubeconfig`` are the files that requorum needs."""
+
+    def __init__(self, folder: Path, etcd_dir: Path) -> None:
+        self.folder = folder
+        self.binaries = kubernetes.binaries()
+        self.inventory = folder / "inventory.yaml"
+        self.kubeconfig = folder / "kubeconfig"
+        (self.etcd,) = cluster.lay_out(folder, 1, etcd_dir, "nodes")
+        (self._port,) = cluster.free_ports(1)
+        self._token = secrets.token_hex(16)
+        self._process: subprocess.Popen[bytes] | None = None
+        self._connections: dict[int, http.client.HTTPSConnection] = {}
+        certificates.make(folder / "pki", {"api": ()})
+        self._tls = ssl.create_default_context(cafile=folder / "pki/ca.pem")
+        (folder / "tokens").write_text(f"{self._token},admin,admin,system:masters\n")
+        server = {"server": f"https://127.0.0.1:{self._port}", "certificate-authority": str(folder / "pki/ca.pem")}
+        config = {
+            "clusters": [{"name": "lab", "cluster": server}],
+            "users": [{"name": "admin", "user": {"token": self._token}}],
+            "contexts": [{"name": "lab", "context": {"cluster": "lab", "user": "admin"}}],
+            "current-context": "lab",
+        }
+        self.kubeconfig.write_text(json.dumps(config))
+
+    def start(self) -> None:
+        """Start the server and wait until it is ready; raises LabError."""
+        key, log = self.folder / "pki/member-api-key.pem", self.folder / "apiserver.log"
+        flags = {
+            "etcd-servers": self.etcd.client_url,
+            "bind-address": "127.0.0.1",
+            "advertise-address": "127.0.0.1",
+            "endpoint-reconciler-type": "none",
+            "secure-port": self._port,
+            "tls-cert-file": self.folder / "pki/member-api.pem",
+            "tls-private-key-file": key,
+            "token-auth-file": self.folder / "tokens",
+            "service-account-issuer": "lab",
+            "service-account-key-file": self.folder / "pki/member-api.pem",
+            "service-account-signing-key-file": key,
+            "service-cluster-ip-range": "10.96.0.0/24",
+            "disable-admission-plugins": "ServiceAccount",
+        }
+        argv = [str(self.binaries / "kube-apiserver"), *(f"--{name}={value}" for name, value in flags.items())]
+        with log.open("ab") as output:
+            self._process = subprocess.Popen(argv, stdin=subprocess.DEVNULL, stdout=output, stderr=output)
+        deadline = time.monotonic() + START_SECONDS
+        while self._process.poll() is None and time.monotonic() < deadline:
+            with suppress(LabError):
+                self.request("GET", "/readyz")
+                self.request("GET", "/api/v1/namespaces/kube-node-lease")
+                return
+            time.sleep(0.2)
+        raise LabError(f"kube-apiserver did not start: {log.read_text()[-600:]}")
+
+    def stop(self) -> None:
+        """Kill the server, and leave etcd running."""
+        if self._process:
+            self._process.kill()
+            self._process.wait()
+        while self._connections:
+            self._connections.popitem()[1].close()
+
+    def request(self, method: str, path: str, body: object = None) -> Any:
+        """Send a request from any thread, and return the decoded answer; raises LabError. PATCH is a merge patch."""
+        connection = self._connections.setdefault(
+            threading.get_ident(), http.client.HTTPSConnection("127.0.0.1", self._port, context=self._tls, timeout=120)
+        )
+        if connection.sock and select.select([connection.sock], [], [], 0)[0]:
+            connection.close()  # the server has ended an idle connection
+        content = "application/merge-patch+json" if method == "PATCH" else "application/json"
+        headers = {"Authorization": f"Bearer {self._token}", "Content-Type": content, "User-Agent": "kubelet"}
+        try:
+            connection.request(method, path, None if body is None else json.dumps(body), headers)
+            response = connection.getresponse()
+            text = response.read().decode()
+        except (OSError, http.client.HTTPException) as err:
+            connection.close()
+            raise LabError(f"{method} {path}: {err}") from err
+        if response.status >= http.HTTPStatus.BAD_REQUEST:
+            raise LabError(f"{method} {path}: {text[:600]}")
+        return json.loads(text) if text.startswith("{") else text
+
+    def node_names(self, *, cordoned: bool) -> list[str]:
+        """Return the nodes that are cordoned, or those that are not."""
+        found = self.request("GET", f"{NODES}?fieldSelector=spec.unschedulable={json.dumps(cordoned)}")
+        return [node["metadata"]["name"] for node in found["items"]]
+
+
+@contextmanager
+def running(folder: Path, etcd_dir: Path) -> Iterator[ApiServer]:
+    """Run etcd and the API server with their files in ``folder``."""
+    server = ApiServer(folder, etcd_dir)
+    members = []
+    try:
+        members = cluster.start([server.etcd], etcd_dir)
+        server.start()
+        yield server
+    finally:
+        server.stop()
+        cluster.kill_at_once(members)
+        cluster.end_all_below(folder)

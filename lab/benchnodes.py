@@ -1,0 +1,167 @@
+"""Time and memory of a real shutdown and startup against an API server that holds many nodes.
+
+etcd and the API server are plain processes, so the benchmark does the work of systemd and the kubelets: it stops the API
+server after the cordon, starts it when etcd is back, and renews the leases.
+"""
+
+import json
+import os
+import subprocess
+import sys
+import tempfile
+import threading
+import time
+from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
+from pathlib import Path
+from typing import Any
+
+from lab import apiserver, benchmemory, benchpower, nodeobjects
+from lab.apiserver import LEASES, NODES, ApiServer
+from lab.programs import LabError, path_of_operator, run
+from requorum.hosts.everywhere import at_once
+from requorum.survey.evidence import SHUTDOWN, STARTUP
+
+CLIENTS = 8
+POLL_SECONDS = 0.1
+HEARTBEAT_SECONDS = 10.0
+REQUORUM = (sys.executable, "-m", "requorum")
+
+
+def measure(count: int, etcd_dir: Path) -> dict[str, Any]:
+    """Shut down and start a cluster of ``count`` nodes. Raises LabError unless all are cordoned, then uncordoned."""
+    with (
+        tempfile.TemporaryDirectory(prefix="requorum-bench-") as folder,
+        apiserver.running(Path(folder), etcd_dir) as server,
+    ):
+        names = [nodeobjects.name_of(number) for number in range(count)]
+        at_once(lambda number: _register(server, number), range(count), limit=CLIENTS)
+        node_bytes = len(json.dumps(server.request("GET", f"{NODES}/{names[0]}"), separators=(",", ":")))
+        confirm = run(
+            [*_argv(server, "shutdown"), "--dry-run", "--output=name"], env=_env(server), seconds=600
+        ).stdout.strip()
+
+        shutdown = _Command(server, "shutdown", confirm)
+        stopped = shutdown.measure(lambda: _stop_server(server, shutdown))
+        startup = _Command(server, "startup", confirm)
+        started = startup.measure(lambda: _start_server(server, startup, names))
+
+        if startup.result_of("uncordon")["done"] != names or server.node_names(cordoned=True):
+            raise LabError("not every node was cordoned and uncordoned")
+        files = [path for path in Path(folder, "state").rglob("*.json*") if path.is_file()]
+        return {
+            "nodes": count,
+            "node_bytes": node_bytes,
+            "largest_state_file_kb": max(path.stat().st_size for path in files) // 1000,
+            "shutdown": stopped,
+            "startup": started,
+        }
+
+
+class _Command:
+    """One run of requorum, observed from outside."""
+
+    def __init__(self, server: ApiServer, name: str, confirm: str) -> None:
+        self._server = server
+        self._name = name
+        self._confirm = confirm
+        self.ended = threading.Event()
+        self.patching: list[float] = []
+        """The times at which a ``kubectl patch`` was seen running."""
+
+    def measure(self, meanwhile: Callable[[], None]) -> dict[str, float]:
+        """Run the command, and ``meanwhile`` in another thread; return the figures."""
+        argv = [*_argv(self._server, self._name), "--yes", "--confirm", self._confirm]
+        log = self._server.folder / f"{self._name}.log"
+        began = time.monotonic()
+        with (
+            ThreadPoolExecutor(1) as pool,
+            log.open("w") as output,
+            subprocess.Popen(
+                argv, env=_env(self._server), stdin=subprocess.DEVNULL, stdout=output, stderr=output
+            ) as child,
+        ):
+            helper = pool.submit(meanwhile)
+            try:
+                peaks = self._watch(child)
+            finally:
+                self.ended.set()
+            total = time.monotonic() - began
+        helper.result()
+        if child.returncode:
+            raise LabError(f"requorum {self._name} ended with {child.returncode}: {log.read_text()[-1500:]}")
+        step = "cordon" if self._name == "shutdown" else "uncordon"
+        return {
+            "total_seconds": round(total, 1),
+            f"{step}_step_seconds": round(benchpower.phases_of(self._journals()[0])[step], 1),
+            "patch_seconds": round(max(self.patching, default=0) - min(self.patching, default=0), 1),
+            **peaks,
+            "output_bytes": log.stat().st_size,
+        }
+
+    def _watch(self, child: "subprocess.Popen[bytes]") -> dict[str, int]:
+        own = kubectl = 0
+        while child.poll() is None:
+            own = max(own, benchmemory.peak_of(child.pid))
+            for pid in benchmemory.family_of(child.pid):
+                with suppress(OSError):
+                    words = Path(f"/proc/{pid}/cmdline").read_text().split("\0")
+                    if words[0] == "kubectl":
+                        kubectl = max(kubectl, benchmemory.peak_of(pid))
+                        if "patch" in words:
+                            self.patching.append(time.monotonic())
+            time.sleep(POLL_SECONDS)
+        return {"requorum_peak_mb": own // 1000, "kubectl_peak_mb": kubectl // 1000}
+
+    def _journals(self) -> list[Path]:
+        suffix = SHUTDOWN if self._name == "shutdown" else STARTUP
+        return [*self._server.folder.glob(f"state/runs/*{suffix}/journal.jsonl")]
+
+    def result_of(self, step: str) -> Any:
+        """Return a step's result from the journal, or None until the step is done."""
+        for journal in self._journals():
+            for record in map(json.loads, journal.read_text().split("\n")[:-1]):
+                if record["event"] == "done" and f"-{step}" in record["step"]:
+                    return record["result"]
+        return None
+
+    def wait_for(self, step: str) -> bool:
+        """Wait until a step is done; return False if the command ends without it."""
+        while self.result_of(step) is None and not self.ended.wait(POLL_SECONDS):
+            pass
+        return self.result_of(step) is not None
+
+
+def _argv(server: ApiServer, command: str) -> list[str]:
+    return [*REQUORUM, command, "-i", str(server.inventory), "--kubeconfig", str(server.kubeconfig)]
+
+
+def _env(server: ApiServer) -> dict[str, str]:
+    return {
+        **os.environ,
+        "PATH": f"{server.binaries}:{path_of_operator()}",
+        "KUBECACHEDIR": str(server.folder / "cache"),
+        "REQUORUM_STATE_DIR": str(server.folder / "state"),
+    }
+
+
+def _register(server: ApiServer, number: int) -> None:
+    server.request("POST", NODES, nodeobjects.node(number))
+    server.request("POST", LEASES, nodeobjects.lease(nodeobjects.name_of(number)))
+
+
+def _stop_server(server: ApiServer, shutdown: _Command) -> None:
+    shutdown.wait_for("cordon")
+    server.stop()
+
+
+def _start_server(server: ApiServer, startup: _Command, names: list[str]) -> None:
+    def renew(name: str) -> None:
+        if not startup.patching:
+            server.request("PATCH", f"{LEASES}/{name}", nodeobjects.lease(name))
+
+    if startup.wait_for("prove-return"):
+        server.start()
+        while not startup.ended.wait(HEARTBEAT_SECONDS):
+            at_once(renew, names, limit=CLIENTS)
