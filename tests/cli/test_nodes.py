@@ -1,0 +1,55 @@
+"""Shutdown and startup with a real API server."""
+
+import json
+import os
+import sys
+from pathlib import Path
+
+import pytest
+
+from lab import apiserver
+from lab.apiserver import NODES
+from lab.programs import run
+from requorum.procedures.shutdown import SNAPSHOTS_KEPT
+from requorum.rehearsal import cluster
+from requorum.run.steps.back_up import NAME
+from requorum.survey.evidence import SHUTDOWN
+from tests.contract.test_kubernetes_api import NAMES, STRIP, register
+
+pytestmark = pytest.mark.slow
+
+
+def test_mixed_kubelets_that_lose_their_managed_fields_and_stay_away(etcd_dir, tmp_path):
+    with apiserver.running(tmp_path, etcd_dir) as server:
+
+        def requorum(*words):
+            argv = [sys.executable, "-m", "requorum", *words, "-i", server.inventory, "--kubeconfig", server.kubeconfig]
+            env = {"PATH": f"{server.binaries}:{os.defpath}", "HOME": str(tmp_path)}
+            done = run([*argv, "--output=json"], env=env, check=False, seconds=600)
+            assert done.returncode in (0, 3), done.stderr
+            return json.loads(done.stdout)
+
+        register(server, 12)
+        server.request("PATCH", f"{NODES}/{NAMES[0]}/status", {"status": {"nodeInfo": {"kubeletVersion": "v1.30.0"}}})
+        server.request("PATCH", f"{NODES}/{NAMES[0]}", {"spec": {"unschedulable": True}})
+        plan = requorum("shutdown", "--dry-run")
+        yes, work = ("--yes", "--confirm", plan["cluster"]), Path(plan["members"][0]["place"]["work"])
+        for number in range(5):
+            (old := work / f"20200101-00000{number}-abcd{SHUTDOWN}").mkdir(parents=True)
+            (old / NAME).touch()
+
+        report = requorum("shutdown", *yes)
+        assert "upgrade-in-progress" in [reason["code"] for reason in report["warning_reasons"]]
+        assert len([*work.glob(f"*/{NAME}")]) == SNAPSHOTS_KEPT
+
+        server.stop()
+        booted = cluster.start([server.etcd], etcd_dir)
+        try:
+            server.start()
+            for name in NAMES[:12]:
+                server.request("PATCH", f"{NODES}/{name}", STRIP)
+            report = requorum("startup", *yes, "--ready-timeout=1s")
+            assert server.node_names(cordoned=True) == report["left_cordoned"] == NAMES[:1]
+            assert [reason["subject"] for reason in report["warning_reasons"]] == NAMES[:12]
+        finally:
+            cluster.kill_at_once(booted)

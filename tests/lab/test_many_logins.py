@@ -1,0 +1,78 @@
+"""Many logins through one real sshd, which serves as the bastion and as every host behind it."""
+
+import os
+import socket
+import threading
+from dataclasses import replace
+
+from requorum.errors import Unreachable
+from requorum.hosts import hostkeys, net, openssh
+from requorum.hosts.address import Address
+from requorum.hosts.connection import Connections
+from requorum.hosts.sweep import sweep
+from requorum.operations.hosts import absent
+from requorum.rehearsal.cluster import free_ports
+
+from .test_ssh_and_sudo import SUDOERS, host
+
+__all__ = ["host"]
+
+
+def behind_bastion(host, *args):
+    common = (f"-oUserKnownHostsFile={host.folder / 'known'}", "-oKexAlgorithms=curve25519-sha256")
+    bastion = Address(host="127.0.0.1", port=host.port, user="admin", key=str(host.folder / "id"), ssh_args=common)
+    return replace(bastion, via=bastion, ssh_args=(*args, *common))
+
+
+def answers(connection):
+    return connection.call(net.clock) > 0
+
+
+def test_a_sweep_reaches_every_host_and_leaves_nothing_open(host):
+    with host.sshd("127.0.0.1", ()):
+        addresses = {f"w{number}": behind_bastion(host) for number in range(30)}
+        threads, descriptors = set(threading.enumerate()), len(os.listdir("/dev/fd"))
+        assert sweep(addresses, answers, "") == dict.fromkeys(addresses, True)
+        assert len(os.listdir("/dev/fd")) <= descriptors
+        for thread in set(threading.enumerate()) - threads:
+            thread.join(60)
+            assert not thread.is_alive()
+
+
+def test_dropped_logins_and_key_fetches_are_retried(host):
+    with host.sshd("127.0.0.1", ("MaxStartups=3",)):
+        addresses = {f"w{number}": behind_bastion(host, f"-oHostKeyAlias=w{number}") for number in range(10)}
+        hostkeys.record(addresses, lambda _: True)
+        with Connections(addresses) as connections:
+            connections.begin(())
+            assert absent(connections) == {}
+        assert sweep(addresses, answers, "") == dict.fromkeys(addresses, True)
+
+
+def test_a_login_that_is_always_dropped_is_reported_as_dropped(host):
+    with host.sshd("127.0.0.1", ("MaxStartups=1",)):
+        while True:  # until this connection is the one that sshd admits
+            with socket.create_connection(("127.0.0.1", host.port)) as occupant:
+                if occupant.recv(4) == b"SSH-":
+                    address = behind_bastion(host)
+                    results = sweep({"proxied": address, "direct": replace(address, via=None)}, answers, "")
+                    break
+    assert [type(error) for error in results.values()] == [openssh.Dropped] * 2
+
+
+def test_other_failures_are_not_taken_for_dropped_logins(host):
+    host.sh(f"echo 'admin ALL=(ALL) ALL' > {SUDOERS}; echo admin:right | chpasswd")
+    (closed,) = free_ports(1)
+    with host.sshd("127.0.0.1", ()):
+        good = behind_bastion(host)
+        addresses = {
+            "host down": replace(good, port=closed),
+            "bastion down": replace(good, via=replace(good.via, port=closed)),
+            "bastion denies": replace(good, via=replace(good.via, user="etcd")),
+            "wrong password": good,
+        }
+        results = sweep(addresses, answers, "wrong")
+        assert sweep({"w": good}, answers, "right") == {"w": True}
+    assert [type(error) for error in results.values()] == [openssh.NoAnswer, openssh.NoAnswer, Unreachable, Unreachable]
+    assert "Permission denied" in results["bastion denies"].message
+    assert "password is wrong" in results["wrong password"].hint

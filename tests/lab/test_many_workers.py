@@ -1,0 +1,67 @@
+"""Check, switch off and wake many workers behind a bastion, with few file descriptors.
+
+All workers are a second sshd on node1. Its ``systemctl poweroff`` is counted, and stops that sshd at the last worker.
+"""
+
+import json
+import os
+import sys
+from datetime import UTC, datetime, timedelta
+
+from ruamel.yaml import YAML
+
+from lab.programs import path_of_operator
+
+LIVE = [f"worker{number}" for number in range(40)]
+DEAD = [f"dead{number}" for number in range(30)]
+SYSTEMCTL = f"""#!/bin/sh
+case "$*" in *poweroff*)
+  echo >> /var/poweroffs
+  count=$(wc -l < /var/poweroffs)
+  [ "$count" -lt {len(LIVE)} ] && exit 0
+  [ "$count" = {len(LIVE)} ] && exec /usr/bin/systemctl kill --kill-whom=main workers;;
+esac
+exec /usr/bin/systemctl "$@"
+"""
+SILENT = 'import socket, time; server = socket.create_server(("", 2223)); time.sleep(900)'
+
+
+def add_workers(world, names, port):
+    inventory = YAML().load(world.inventory)
+    hosts = inventory["all"]["hosts"]
+    added = {
+        name: {**hosts["node1"], "ansible_port": port, "ansible_ssh_extra_args": "-oHostKeyAlias=node1"}
+        for name in names
+    }
+    inventory["all"]["hosts"] = {**added, **hosts}
+    group = inventory["all"]["children"]["kube_node"]
+    group["hosts"] = {**dict.fromkeys(names), **group["hosts"]}
+    YAML().dump(inventory, world.inventory)
+
+
+def requorum(world, *words, code):
+    argv = ["prlimit", "--nofile=64", sys.executable, "-m", "requorum", *words, "-i", world.inventory, "-o", "json"]
+    env = {**os.environ, "REQUORUM_STATE_DIR": str(world.folder / "state"), "PATH": path_of_operator()}
+    done = world.lab.operator(argv, env=env, capture_output=True, text=True, cwd=world.folder, timeout=600)
+    assert done.returncode == code, done.stderr
+    return json.loads(done.stdout)
+
+
+def test_dead_workers_do_not_keep_live_ones_on(up):
+    world = up(hosts=1, jump=True)
+    yes, root = world.yes, world.lab.host("node1").root
+    world.lab.ssh("node1", "sudo systemd-run --unit=workers -p KillMode=process /usr/sbin/sshd -D -p 2222")
+    world.lab.ssh("node1", f"sudo systemd-run python3 -c '{SILENT}'")
+    (root / "usr/local/sbin/systemctl").write_text(SYSTEMCTL)
+    (root / "usr/local/sbin/systemctl").chmod(0o755)
+    add_workers(world, LIVE, 2222)
+    requorum(world, "shutdown", "--dry-run", f"--back-by={datetime.now(UTC).date() + timedelta(days=2)}", code=0)
+
+    add_workers(world, ["asleep"], 2224)
+    requorum(world, "startup", *yes, "--wake", "touch woken-{host}", code=0)
+    assert [path.name for path in world.folder.glob("woken-*")] == ["woken-asleep"]
+
+    add_workers(world, DEAD, 2223)  # they come first, and their full timeouts would take longer than their wave has
+    report = requorum(world, "shutdown", *yes, "--poweroff", "--within=120", code=3)
+    assert len((root / "var/poweroffs").read_text()) == len(LIVE) + 1
+    assert (set(report["off"]), set(report["safe"])) == ({*LIVE, "node1"}, {*DEAD, "asleep"})
