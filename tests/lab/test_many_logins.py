@@ -73,6 +73,11 @@ def test_other_failures_are_not_taken_for_dropped_logins(host):
         }
         results = sweep(addresses, answers, "wrong")
         assert sweep({"w": good}, answers, "right") == {"w": True}
-    assert [type(error) for error in results.values()] == [openssh.NoAnswer, openssh.NoAnswer, Unreachable, Unreachable]
+    assert [type(error) for error in results.values()] == [
+        openssh.NoAnswer,
+        openssh.CannotConnect,
+        Unreachable,
+        Unreachable,
+    ]
     assert "Permission denied" in results["bastion denies"].message
     assert "password is wrong" in results["wrong password"].hint

@@ -77,6 +77,11 @@ class Limiter:
             self._usual_seconds += (seconds - self._usual_seconds) / 4
             self._slots = min(self._slots + 1 / SLOTS, SLOTS)
 
+    def found_nothing(self) -> None:
+        """Shorten the wait after a login that reached no sshd. While all hosts are off, no login time can be measured."""
+        with self._changed:
+            self._usual_seconds *= 0.95
+
     def overloaded(self) -> None:
         """Halve the slots: the server allows fewer logins, or has other users."""
         with self._changed:
@@ -116,6 +121,9 @@ def retrying(log_in: Callable[[], T], deadline: float = math.inf) -> T:
     while True:
         try:
             result = log_in()
+        except openssh.CannotConnect:
+            LIMITER.found_nothing()
+            raise
         except Dropped:
             pause = next(pauses, 0) * random.SystemRandom().uniform(0.5, 1.5)
             if not pause or time.monotonic() + pause >= deadline:

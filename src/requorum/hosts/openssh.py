@@ -82,6 +82,10 @@ class NoAnswer(Unreachable):
     """the host's ssh port refused the connection, or did not answer"""
 
 
+class CannotConnect(NoAnswer):
+    """ssh reached no sshd at all, not even a bastion's"""
+
+
 def client_args(address: Address, control: Path, *, master: bool, first: Sequence[str] = ()) -> list[str]:
     """``ssh`` with its options, and the destination. ``first``: options that go before all others."""
     argv = ["ssh", "-T"]
@@ -248,7 +252,7 @@ def login_error(name: str, address: Address, errors: str, seconds: float) -> Unr
     lowered = errors.lower()
     kind = Unreachable
     if _NO_ANSWER.search(lowered) and not _PERMANENT.search(lowered):
-        kind = NoAnswer
+        kind = CannotConnect if "connect to host " in lowered else NoAnswer
     elif _CLOSED.search(errors) and not (_PERMANENT.search(lowered) or _known_hint(errors)):
         kind = Dropped if seconds < DROP_SECONDS else NoAnswer
     return kind(_message(name, errors), hint=hint_of(address, errors), hosts=(name,))
