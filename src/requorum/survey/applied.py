@@ -74,7 +74,8 @@ def _request_of(entry: Entry) -> requests.Request | None:
 
 
 def store_of(facts: DbFacts, verified: Verified) -> simulate.Store:
-    return simulate.Store(facts.revision, facts.compact_revision, dict(verified.live), set(verified.leases))
+    doubts = [simulate.AUTH_DOUBT] if facts.auth_enabled else []
+    return simulate.Store(facts.revision, facts.compact_revision, dict(verified.live), set(verified.leases), doubts)
 
 
 def tied_to(facts: DbFacts, entries: Sequence[Entry], *, begins_empty: bool) -> footing.Footing | None:

@@ -434,7 +434,7 @@ def _replayed(
         if not simulate.puts_only(entries):
             doubts = ("counted without reading the whole db: guards, deletes and leases may make it less",)
     if facts.auth_enabled:
-        doubts += ("users and roles are in force: etcd may have refused some of these writes",)
+        doubts = tuple(dict.fromkeys((*doubts, simulate.AUTH_DOUBT))) if writes else ()
     if any(alarm.kind == "NOSPACE" for alarm in facts.alarms):
         doubts += ("a NOSPACE alarm stands: etcd may have refused some of these writes",)
     return Tail(

@@ -39,6 +39,8 @@ def from_snapshots(
             out.append(replace(source, saved_snapshot=False, last_resort=True))
             continue
         reach = newest.point.revision + behind(newest, newest.point.index)[0]
+        if db.auth_enabled and newest.point.doubts and db.applied_index > newest.last:
+            reach = newest.point.least  # denied writes in the WALs must not hide that the snapshot is ahead
         beyond = db.revision - reach if newest.point.revision or newest.last else 0
         alike = _alike(snapshot, survey, cluster, newest)
         records = rolled_back.records_of(survey, snapshot.path)

@@ -36,11 +36,15 @@ from requorum.verdict.values import Loss
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Point:
-    """A state that is known: the store's revision after an entry, and what makes it doubtful."""
+    """A state that is known: the store's revision after an entry, and what makes it doubtful.
+
+    With ``doubts``, ``revision`` is an upper bound and ``least`` a lower bound.
+    """
 
     index: int
     revision: int
     doubts: tuple[str, ...]
+    least: int = 0
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -100,7 +104,8 @@ def newest_of(survey: Survey, cluster: Electorate, together: tuple[MergedLog, ..
     for merged in together:
         if all(piece.proven for piece in merged.pieces):
             tail = merged.tail
-            point = Point(index=tail.to_index, revision=tail.revision, doubts=tail.doubts)
+            least = tail.revision - count(tail.writes)
+            point = Point(index=tail.to_index, revision=tail.revision, doubts=tail.doubts, least=least)
             states.append((point, merged.base in cluster.claims.altered))
     best, _ = max(states, key=lambda state: (state[0].index, not state[0].doubts, not state[1], state[0].revision))
     told = max(point.revision for point, altered in states if not altered)
@@ -150,8 +155,10 @@ def newest_of(survey: Survey, cluster: Electorate, together: tuple[MergedLog, ..
 def point_on(tail: Tail, db: DbEvidence, index: int) -> Point:
     """The state after an entry of a tail."""
     if index >= tail.to_index:
-        return Point(index=tail.to_index, revision=tail.revision, doubts=tail.doubts)
-    return Point(index=index, revision=db.revision + count(within(tail.writes, 0, index)), doubts=tail.doubts)
+        return Point(index=tail.to_index, revision=tail.revision, doubts=tail.doubts, least=db.revision)
+    return Point(
+        index=index, revision=db.revision + count(within(tail.writes, 0, index)), doubts=tail.doubts, least=db.revision
+    )
 
 
 def shared_to(member: MemberEvidence, newest: Newest, to_index: int) -> int:
@@ -222,6 +229,9 @@ def loss_of(source: Point, shared: int, newest: Newest) -> Loss:
     if newest.point.index > shared:
         lost, reached = newest.point.revision - source.revision, newest.point.index
         why += newest.point.doubts
+        if source.doubts:  # subtracting an upper bound would hide as many lost writes as etcd has refused
+            entries = behind(newest, shared)[0] - behind(newest, reached)[0]
+            lost = max(lost, min(entries, newest.point.revision - source.least))
         if lost < 0:
             lost, reached = 0, shared
     elif newest.point.index == source.index and newest.point.revision > source.revision:
@@ -229,7 +239,7 @@ def loss_of(source: Point, shared: int, newest: Newest) -> Loss:
             newest.point.revision - source.revision
         )  # one of the two was restored from something that the other lacks
     if lost:
-        span, lost = lost, bumps.writes_between(source.revision, newest.point.revision, newest.rebuild)
+        span, lost = lost, bumps.writes_between(newest.point.revision - lost, newest.point.revision, newest.rebuild)
         if lost < span:
             why += ("the cluster's revision was bumped since: the skipped revisions are not counted",)
         if lost > newest.point.index or bumps.may_include_bump(lost):  # an entry makes at most one revision

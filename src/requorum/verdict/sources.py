@@ -219,7 +219,8 @@ def _of_merged(merged: MergedLog, newest: Newest, cluster: Electorate) -> Source
     base = next((member for member in (*cluster.counted, *cluster.removed) if member.name == merged.base), None)
     lies = base or next(member for member in cluster.counted if member.name == merged.follows)
     db = base.db if base is not None and isinstance(base.db, DbEvidence) else None
-    loss = loss_of(Point(index=tail.to_index, revision=tail.revision, doubts=tail.doubts), tail.to_index, newest)
+    end = Point(index=tail.to_index, revision=tail.revision, doubts=tail.doubts, least=db.revision if db else 0)
+    loss = loss_of(end, tail.to_index, newest)
     doubtful = [piece for piece in merged.pieces if not piece.proven]
     if doubtful:
         piece = doubtful[0]

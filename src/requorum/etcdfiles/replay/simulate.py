@@ -31,6 +31,7 @@ from requorum.etcdfiles.replay.requests import (
 )
 
 NO_END = b"\0"
+AUTH_DOUBT = "upper bound: authentication may have denied some of the writes in the WAL"
 MAX_LEASE_TTL = 9_000_000_000
 """Seconds; a longer lease is refused (lease/lessor.go)."""
 
@@ -130,7 +131,11 @@ def _may_write(txn: Txn) -> bool:
 
 @dataclass
 class Store:
-    """The live keys and leases that matter, and the revision they stand at."""
+    """The live keys and leases that matter, and the revision they stand at.
+
+    Once there are ``doubts`` the keys are unknown: after one refused write, a transaction condition that fails here may have held
+    in etcd. From then on every entry that may write counts as a write, so that the revision stays an upper bound.
+    """
 
     revision: int
     compact_revision: int
@@ -142,6 +147,10 @@ class Store:
         """Apply entries in order; changes this store."""
         writes = []
         for entry in entries:
+            if self.doubts and count_at_most([entry]):
+                self.revision += 1
+                writes.append(entry.index)
+                continue
             before = self.revision
             try:
                 self.request(requests.request_of(entry))
@@ -177,7 +186,7 @@ class Store:
         elif isinstance(request, AlarmChange):
             self.doubt("an alarm was raised or disarmed on the way: some writes may have been refused")
         elif isinstance(request, requests.Other) and request.what == "auth":
-            self.doubt("users or roles were changed on the way: some writes may have been refused")
+            self.doubt(AUTH_DOUBT)
 
     def put_fails(self, put: Put) -> bool:
         if put.lease and put.lease not in self.leases:
