@@ -278,7 +278,7 @@ FINDINGS: Final[Mapping[FindingCode, str]] = {
     "image-missing": "A container image is missing, or the runtime cannot be asked for it.",
     "disk-pressure": "kubelet may delete images because the disk is nearly full.",
     "member-not-surveyed": "The inventory lacks a voter, or no member was checked.",
-    "auth-enabled": "Authentication is enabled, so a recovery would be refused.",
+    "auth-enabled": "Authentication is enabled, and the credentials are missing, wrong or could not be checked.",
     "no-control-plane": "The inventory names no control-plane host.",
     "hosts-not-checked": "Hosts that were declared powered off were not checked.",
     "backup-unusable": "A backup in the inventory cannot be recovered from.",
@@ -295,7 +295,7 @@ RefusalCode = Literal[
 """Why a verdict may not be carried out."""
 
 REFUSALS: Final[Mapping[RefusalCode, str]] = {
-    "auth-enabled": "Authentication is enabled, so a recovery could not be verified.",
+    "auth-enabled": "Authentication is enabled. Only stored reports of earlier versions have this refusal.",
     "open-files-displaced": "Stopping a running etcd could lose files that were moved or deleted.",
     "hazardous-setting": "A setting would do harm at the next start.",
     "unknown-flag": "etcd does not know a configured flag and would refuse to start.",
