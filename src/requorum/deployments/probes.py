@@ -1,5 +1,8 @@
-"""kubeadm's liveness loop: a probe that asks ``/health`` fails while an alarm stands, so kubelet kills etcd every minute or two,
-in the middle of the defragmentation that would end the alarm. Newer manifests exclude NOSPACE, or ask ``/livez``."""
+"""Keep kubelet's liveness probe from killing etcd.
+
+Every probe, ``/livez`` included, reads from the db and so hangs during a defragmentation. With kubeadm's settings, kubelet kills
+etcd after about two minutes of that. A probe of ``/health`` also fails while an alarm is active, unless it excludes the alarm.
+"""
 
 import contextlib
 import re
@@ -14,26 +17,51 @@ from requorum.hosts import machine, programs, units
 from requorum.hosts.connection import Connection
 
 TIMER = "requorum-kubelet-back"
-BACK_MINUTES = 30
+BACK_MINUTES = 35
+"""Longer than one defragmentation may take."""
+_PROBE = re.compile(rb"^[^#\n]*\blivenessProbe\b", re.MULTILINE)
 _DEADLY = re.compile(rb"""^[^#\n]*\bpath["']?: *["']?/health(?!\S*exclude=NOSPACE)""", re.MULTILINE)
 
 
 def kills_under_alarm(host: Connection, deployment: Deployment) -> bool:
-    """Whether a member has such a probe."""
-    return isinstance(deployment, StaticPodDeployment) and bool(
-        _DEADLY.search(parked.read(host, Path(deployment.manifest)))
-    )
+    """Return whether a member's probe fails while a NOSPACE alarm is active."""
+    return _in_manifest(host, deployment, _DEADLY)
 
 
-@contextlib.contextmanager
-def paused(host: Connection) -> Iterator[None]:
-    """Stop kubelet meanwhile; its containers run on. A timer on the host starts it again even if this process is killed."""
+def kills_in_defragmentation(host: Connection, deployment: Deployment) -> bool:
+    """Return whether a member has any liveness probe."""
+    return _in_manifest(host, deployment, _PROBE)
+
+
+def _in_manifest(host: Connection, deployment: Deployment, pattern: re.Pattern[bytes]) -> bool:
+    if not isinstance(deployment, StaticPodDeployment):
+        return False
+    raw = parked.read(host, Path(deployment.manifest))
+    return bool(pattern.search(raw.replace(b"\0", b"")))  # kubelet also reads UTF-16
+
+
+def defragmenting(host: Connection, deployment: Deployment) -> contextlib.AbstractContextManager[None]:
+    """Pause kubelet if it probes this member. A kubelet that somebody else has stopped stays stopped."""
+    if not kills_in_defragmentation(host, deployment):
+        return contextlib.nullcontext()
+    states = {unit.active for unit in host.call(units.show, [kubelet.UNIT, f"{TIMER}.timer"])}
+    return paused(host) if states & {"active", "activating"} else contextlib.nullcontext()
+
+
+def set_timer(host: Connection) -> None:
+    """Have the host start kubelet in :data:`BACK_MINUTES`, counted from now."""
     cancel_timer(host)
     timer = ["systemd-run", "--collect", f"--unit={TIMER}", f"--on-active={BACK_MINUTES}m"]
     try:
         host.call(programs.run, [*timer, "systemctl", "start", kubelet.UNIT], seconds=machine.SECONDS)
     except programs.ProgramError as err:
         raise RequorumError(f"{host.name}: no timer could be set that starts kubelet again: {err}") from err
+
+
+@contextlib.contextmanager
+def paused(host: Connection) -> Iterator[None]:
+    """Stop kubelet meanwhile; its containers run on. A timer on the host starts it again even if this process is killed."""
+    set_timer(host)
     try:
         host.call(units.stop, kubelet.UNIT)
         yield

@@ -8,7 +8,7 @@ import time
 from collections.abc import Sequence
 from pathlib import Path
 
-from requorum.deployments import kinds
+from requorum.deployments import kinds, probes
 from requorum.errors import RequorumError
 from requorum.etcd import output
 from requorum.hosts import processes
@@ -45,7 +45,7 @@ def make(context: Context, members: Sequence[Asked], proof: Proof) -> tuple[Reas
             last = proof.revision - 1  # some versions give no hash at the very revision to which they are compacted
             compact(speaker, last)
             done.append(f"its history up to revision {last} was compacted")
-        after = [_defragmented(asked[row.member], row) for row in full]
+        after = [_defragmented(context, asked[row.member], row) for row in full]
         done += [
             f"{row.member}'s db was defragmented from {old.db_size // _MIB} to {row.db_size // _MIB} MiB"
             for old, row in zip(full, after, strict=True)
@@ -102,10 +102,11 @@ def compact(speaker: Asked, revision: int) -> None:
             raise
 
 
-def _defragmented(member: Asked, row: Row) -> Row:
+def _defragmented(context: Context, member: Asked, row: Row) -> Row:
     """Its state after that; a learner is not let."""
     if not row.learner:
-        _ctl(member, "defrag", seconds=DEFRAG_SECONDS)
+        with probes.defragmenting(member.host, context.plan.member(member.name).deployment):
+            _ctl(member, "defrag", seconds=DEFRAG_SECONDS)
     return prove.row_of(member)
 
 
