@@ -17,9 +17,10 @@ from requorum.operations import replace as replacement
 from requorum.operations import survey as surveys
 from requorum.operations.hosts import Where
 from requorum.procedures import gates, names
-from requorum.proof import advice
+from requorum.proof import access, advice
 from requorum.reports.survey import SurveyAndVerdict
 from requorum.run import journal, precheck
+from requorum.survey.evidence import Survey
 from requorum.verdict import values
 
 
@@ -30,6 +31,7 @@ class _Answers:
     snapshots: list[str] = field(default_factory=list)
     off_hosts: list[str] = field(default_factory=list)
     """The inventory's hosts among ``powered_off``. Other names may mean nothing after a rebuild."""
+    login_offered: bool = False
 
     @property
     def hosts(self) -> list[str]:
@@ -112,11 +114,23 @@ def _survey(said: _Answers) -> SurveyAndVerdict:
     _show(["survey", "--verify", *said.words])
     with hosts.opened(said.where, said.powered_off) as world:
         judged = surveys.judged(surveys.survey_hosts(world, said.snapshots, said.powered_off, in_full=True))
+        _offer_login(said, world, judged.survey)
     said.off_hosts = [host.name for host in judged.survey.powered_off]
     render.survey_and_verdict(
         judged.survey, judged.verdict, explain=False, needs=plan.obstacle(world, judged, said.powered_off)
     )
     return judged
+
+
+def _offer_login(answers: _Answers, world: hosts.World, survey: Survey) -> None:
+    """Offer the password prompt, once, if the cluster needs credentials and none were given."""
+    if answers.login_offered or not (problem := access.check_on_disk(survey, world.connections)):
+        return
+    answers.login_offered = True
+    if problem.kind == "missing" and _yes(
+        "etcd has authentication enabled. Do you have the password of its root user?"
+    ):
+        answers.where = replace(answers.where, etcd_auth=replace(answers.where.etcd_auth, ask=True))
 
 
 def _unfinished(said: _Answers) -> list[str]:
@@ -129,6 +143,8 @@ def _unfinished(said: _Answers) -> list[str]:
         return []
     with hosts.opened(where) as world:
         survey = surveys.survey_hosts(world, in_full=False)
+        _offer_login(said, world, survey)
+    where = replace(where, etcd_auth=said.where.etcd_auth)
     _heading("First: an unfinished run")
     for run in reversed(left):
         _say(f"Run {run.run} has not come to its end. Ask whether a colleague is still at it.")
@@ -188,6 +204,7 @@ def _gate_recovery(said: _Answers, judged: SurveyAndVerdict, source: str = "") -
     try:
         with hosts.opened(said.where, said.powered_off) as world:
             planned = plan.from_verdict(world, judged, powered_off=said.powered_off, source=source)
+            access.gate_recovery(planned.plan, judged.survey, world.connections)
             precheck.check(planned.plan, world.connections, world.programs)
     except RequorumError as err:
         _say("The cluster cannot be recovered yet.")

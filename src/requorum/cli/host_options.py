@@ -1,4 +1,4 @@
-"""Repeat the options that named the hosts in every suggested command that lacks them.
+"""Repeat the options that named the hosts and the etcd credentials in every suggested command that lacks them.
 
 Otherwise ``requorum fence --lift`` in a message about ``-i prod.yaml --cluster events`` would fail, or act on another cluster.
 """
@@ -6,13 +6,14 @@ Otherwise ``requorum fence --lift`` in a message about ``-i prod.yaml --cluster 
 import shlex
 from collections.abc import Sequence
 
-from requorum.cli import suggestions
+from requorum.cli import auth_options, suggestions
 
 _NEED_HOSTS = {
     *("check", "fence", "harden", "maintain", "member", "on-call"),
     *("plan", "recover", "shutdown", "startup", "status", "survey"),
 }
 """The commands that name a run are not among these: its plan says where the hosts are."""
+_NEED_CREDENTIALS = {*_NEED_HOSTS, "cleanup", "resume", "rollback"}
 _typed: list[str] = []
 
 
@@ -33,11 +34,14 @@ def added_to(message: str) -> str:
 
 def _missing(words: Sequence[str]) -> list[str]:
     reads_files = words[0] == "survey" and any(word == "--from" or "/" in word or "DIR" in word for word in words[1:3])
-    if words[0] not in _NEED_HOSTS or reads_files or {"-i", "--hosts", "--help"} & {*words}:
+    if words[0] not in _NEED_CREDENTIALS or reads_files or "--help" in words:
         return []
+    needs_hosts = words[0] in _NEED_HOSTS and not {"-i", "--hosts"} & {*words}
+    needs_credentials = not {*auth_options.NAMES} & {*words}
     missing, rest = [], iter(_typed)
     for option in rest:
-        given = [option] if option == "-K" else [option, next(rest)]
-        if option not in words and given != ["--cluster", "all"]:
+        given = [option] if option in ("-K", auth_options.ASK) else [option, next(rest)]
+        needed = needs_credentials if option in auth_options.NAMES else needs_hosts
+        if needed and option not in words and given != ["--cluster", "all"]:
             missing += given
     return missing

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 import click
 from click.core import ParameterSource
 
-from requorum.cli import complete
+from requorum.cli import auth_options, complete
 
 if TYPE_CHECKING:
     from requorum.operations.hosts import Where
@@ -109,6 +109,7 @@ def again(where: Where, powered_off: Sequence[str] = ()) -> list[str]:
         ("--etcd-dir", str(where.etcd_dir or "")),
         *(("--powered-off", name) for name in powered_off),
     )
+    words += auth_options.again(where.etcd_auth)
     return [*words, "-K"] if where.password is _password else words
 
 
@@ -135,17 +136,20 @@ def where(func: F) -> F:
     def wrapped(*args: Any, where: Where, cluster: str, **others: Any) -> Any:
         from requorum.cli import host_options
 
-        where = replace(where, cluster=cluster)
+        where = replace(where, cluster=cluster, etcd_auth=auth_options.take(others))
         host_options.remember(again(where))
         return func(*args, where=where, **others)
 
-    made: Any = click.option(
+    made: Any = wrapped
+    for option in reversed(auth_options.OPTIONS):
+        made = option(made)
+    made = click.option(
         "--cluster",
         default="",
         envvar="REQUORUM_CLUSTER",
         metavar="NAME",
         help="Another etcd on the same hosts, such as events (etcd-events); recover, shutdown and startup take all, too.",
-    )(wrapped)
+    )(made)
     result: F = hosts(made)
     return result
 

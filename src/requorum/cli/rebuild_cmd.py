@@ -62,6 +62,7 @@ def rebuild(
 def _print(done: Rebuilt) -> None:
     """What was seen, what was built of it, and what is not in it."""
     from requorum.cli import render, screen
+    from requorum.procedures import authentication
     from requorum.verdict.rolled_back import full_loss_text
 
     verdict = done.judged.verdict
@@ -80,5 +81,7 @@ def _print(done: Rebuilt) -> None:
         out.print(f"it holds every record of the dbs of {names}, up to the lower revision of the two")
     if source.bump:
         out.print(f"restore it with --bump-revision {source.bump} --mark-compacted: its revision line is or may be cut")
+    if authentication.user_store(done.judged.survey, source).enabled:
+        out.print(f"note: {authentication.RESTART_CLIENTS.text}", soft_wrap=True)
     for warning in done.report.warnings:
         out.print(f"warning: {warning}", soft_wrap=True)

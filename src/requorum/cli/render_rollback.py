@@ -22,6 +22,8 @@ def done(report: Rollback, again: Sequence[str]) -> None:
         screen.say(f"etcd is running on {', '.join(report.running)}; its health was not checked")
     if report.stopped:
         screen.say(f"etcd is not running on {', '.join(report.stopped)}")
+    if report.restart_clients:
+        screen.say("once etcd serves, restart every client that logs in with a password: its token is no longer valid")
     if report.fenced_by_hand:
         screen.say(f"the manual fence from before the run is in place again on {', '.join(report.fenced_by_hand)}")
         if not report.left:

@@ -1,4 +1,4 @@
-"""etcdctl, asked for JSON."""
+"""Run etcdctl on this host. Secrets reach it through its environment, never through argv."""
 
 from __future__ import annotations
 
@@ -8,6 +8,17 @@ from typing import Any
 
 from requorum.etcd.binaries import Binaries
 from requorum.hosts import bounds, programs
+from requorum.hosts.credentials import Credentials
+
+DIAL_SECONDS = 3.0
+LOGIN_SECONDS = 10.0
+"""etcdctl logs in within its dial timeout. That takes a bcrypt comparison and a raft round trip."""
+_PEM_PATH = "/proc/self/fd/3"
+# etcdctl opens the key several times, so a pipe does not work. The file loses its name before the key is written to it.
+_WITH_PEM = (
+    'f=$(mktemp -p /dev/shm 2>/dev/null || mktemp) && exec 3>"$f" && rm -f -- "$f" && printf %s "$REQUORUM_PEM" >&3 '
+    '&& unset REQUORUM_PEM && exec "$@"'
+)
 
 
 def client_flags(endpoint: str, ca: str, cert: str, key: str) -> list[str]:
@@ -21,20 +32,43 @@ def client_flags(endpoint: str, ca: str, cert: str, key: str) -> list[str]:
 
 @bounds.made_of_parts
 @bounds.within(7200.0)
+def ctl(
+    binaries: Binaries,
+    flags: Sequence[str],
+    words: Sequence[str],
+    *,
+    seconds: float,
+    cwd: str | None = None,
+    login: Credentials | None = None,
+) -> str:
+    """Run etcdctl and return its output; raises ProgramError. A certificate in ``login`` overrides the one in ``flags``."""
+    argv, env, dial = [binaries.etcdctl, *flags], {"ETCDCTL_API": "3"}, min(seconds, DIAL_SECONDS)
+    if login and login.password:
+        env.update(ETCDCTL_USER=login.user, ETCDCTL_PASSWORD=login.password)
+        dial = LOGIN_SECONDS
+    elif login and login.pem:
+        env.update(REQUORUM_PEM=login.pem)
+        argv = ["sh", "-c", _WITH_PEM, "sh", *argv, f"--cert={_PEM_PATH}", f"--key={_PEM_PATH}"]
+    elif login:
+        argv += [f"--cert={login.cert}", f"--key={login.key}"]
+    argv += [f"--command-timeout={seconds:.0f}s", f"--dial-timeout={dial:.0f}s", *words]
+    return programs.run(argv, seconds=seconds + dial + 2, env=env, cwd=cwd).out
+
+
+@bounds.made_of_parts
+@bounds.within(7200.0)
 def ctl_json(
-    binaries: Binaries, flags: Sequence[str], words: Sequence[str], *, seconds: float, cwd: str | None = None
+    binaries: Binaries,
+    flags: Sequence[str],
+    words: Sequence[str],
+    *,
+    seconds: float,
+    cwd: str | None = None,
+    login: Credentials | None = None,
 ) -> Any:
-    """Run etcdctl with JSON output; raises ProgramError, also for output that is no JSON."""
-    argv = [
-        binaries.etcdctl,
-        *flags,
-        f"--command-timeout={seconds:.0f}s",
-        f"--dial-timeout={min(seconds, 3):.0f}s",
-        "-w=json",
-        *words,
-    ]
-    done = programs.run(argv, seconds=seconds + 5, env={"ETCDCTL_API": "3"}, cwd=cwd)
+    """Run etcdctl with JSON output; raises ProgramError, also for output that is not JSON."""
+    printed = ctl(binaries, flags, ["-w=json", *words], seconds=seconds, cwd=cwd, login=login)
     try:
-        return json.loads(done.out)
+        return json.loads(printed)
     except ValueError as err:
-        raise programs.ProgramError(argv, "did not print JSON", done.out) from err
+        raise programs.ProgramError([binaries.etcdctl, *flags, *words], "did not print JSON", printed) from err

@@ -6,6 +6,7 @@ import re
 from dataclasses import dataclass
 
 _METRIC = re.compile(r'^etcd_(?P<name>\w+)(?:\{\w+="(?P<label>[^"\n]*)"\})? (?P<value>[\d.e+]+)$', re.MULTILINE)
+_ACTIVE_PEER = re.compile(r"^etcd_network_active_peers\{.*\} [1-9]", re.MULTILINE)
 
 
 @dataclass(frozen=True)
@@ -15,6 +16,8 @@ class Measured:
     member_id: int
     version: str
     has_leader: bool
+    is_leader: bool
+    has_peers: bool
     learner: bool
     revision: int
     committed: int
@@ -30,6 +33,8 @@ def read(page: str) -> Measured | None:
             member_id=int(told["server_id"]["label"], 16),
             version=told["server_version"]["label"],
             has_leader=bool(figures["server_has_leader"]),
+            is_leader=bool(figures["server_is_leader"]),
+            has_peers=bool(_ACTIVE_PEER.search(page)),
             learner=bool(figures.get("server_is_learner", 0)),
             revision=figures["debugging_mvcc_current_revision"],
             committed=figures["server_proposals_committed_total"],

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import errno
 import http.client
 import json
 import socket
@@ -94,8 +95,8 @@ ALARMS = ("NOSPACE", "CORRUPT")
 """What etcd raises when it refuses writes."""
 
 
-def healthy(url: str, ca: str, cert: str, key: str) -> bool | None:
-    """What a member says of itself at ``/health``; None where it cannot be asked that way.
+def healthy(url: str, ca: str, cert: str, key: str) -> bool:
+    """Return what a member reports at ``/health``; False if nothing listens. Raises OSError if the probe itself fails.
 
     Alarms are left out: while one stands the plain answer is 503 for ever, however well the member serves (measured, 3.4 to
     3.7). It costs a hundredth of starting etcdctl: good enough to know when that is worth while.
@@ -105,16 +106,21 @@ def healthy(url: str, ca: str, cert: str, key: str) -> bool | None:
         return str(json.loads(_get(url, asked, ca, cert, key))["health"]).lower() == "true"
     except ConnectionRefusedError:
         return False
-    except (OSError, ValueError, KeyError, TypeError, http.client.HTTPException):
-        return None
+    except (OSError, ValueError, KeyError, TypeError, http.client.HTTPException) as err:
+        raise probe_error(f"{url}/health", f"{type(err).__name__}: {err}") from err
 
 
 def metrics(url: str, ca: str, cert: str, key: str) -> str:
-    """What a member measures of itself, as text; empty where it does not answer."""
+    """Return the text of a member's ``/metrics``. Raises OSError if the probe fails."""
     try:
         return _get(url, "/metrics", ca, cert, key)
-    except (OSError, ValueError, http.client.HTTPException):
-        return ""
+    except (OSError, ValueError, http.client.HTTPException) as err:
+        raise probe_error(f"{url}/metrics", f"{type(err).__name__}: {err}") from err
+
+
+def probe_error(url: str, reason: str) -> OSError:
+    """Return the error of a failed probe. Its ``strerror`` has the reason, without the raw bytes that a gRPC port answers."""
+    return OSError(errno.EPROTO, f"GET {url} failed: {''.join(filter(str.isprintable, reason[:300]))}")
 
 
 class _Local(http.client.HTTPConnection):
@@ -138,6 +144,8 @@ def _get(url: str, path: str, ca: str, cert: str, key: str) -> str:
         connection = _Local(parts.path)
     elif parts.scheme == "https":
         context = ssl.create_default_context(cafile=ca or None)
+        # Python 3.13 sets this flag, which rejects a CA without key usage. Kubespray creates such a CA, and etcd accepts it.
+        context.verify_flags &= ~ssl.VERIFY_X509_STRICT
         if cert and key:
             context.load_cert_chain(cert, key)
         connection = http.client.HTTPSConnection(
@@ -147,7 +155,10 @@ def _get(url: str, path: str, ca: str, cert: str, key: str) -> str:
         connection = http.client.HTTPConnection(parts.hostname or "", parts.port or 2379, timeout=ANSWER_SECONDS)
     with contextlib.closing(connection):
         connection.request("GET", path, headers={"Host": parts.netloc or "localhost"})
-        return connection.getresponse().read(MOST_BYTES).decode(errors="replace")
+        response = connection.getresponse()
+        if response.status not in (200, 503):  # an unhealthy member answers 503
+            raise http.client.HTTPException(f"status {response.status}")
+        return response.read(MOST_BYTES).decode(errors="replace")
 
 
 def ready(url: str) -> str:

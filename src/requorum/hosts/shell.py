@@ -9,10 +9,11 @@ import contextlib
 import errno
 import hashlib
 import os
+import shlex
 import signal
 from collections.abc import Callable, Collection, Sequence
 from pathlib import Path
-from typing import IO, Any, ParamSpec, TypeVar
+from typing import IO, Any, NoReturn, ParamSpec, TypeVar
 
 from requorum.errors import RequorumError
 from requorum.hosts import (
@@ -34,6 +35,7 @@ from requorum.hosts import (
 )
 from requorum.hosts.busy import Worker
 from requorum.hosts.channel import Lost
+from requorum.hosts.credentials import Credentials
 from requorum.hosts.openssh import Opener
 from requorum.hosts.processes import Holder
 from requorum.hosts.programs import Completed
@@ -74,6 +76,7 @@ class Shell:
     local = False
     bare = True
     why_bare = ""
+    credentials: Credentials | None = None
 
     def __init__(self, name: str, opener: Opener, shells: RootShells | None = None) -> None:
         self.name = name
@@ -191,10 +194,13 @@ def _run(
     host: Shell, argv: Sequence[Any], *, seconds: float, env: Any = None, cwd: str | None = None, **_: bool
 ) -> Completed:
     words = [os.fspath(word) for word in argv]
-    given = [f"PATH={programs.PATH}", *(f"{key}={value}" for key, value in (env or {}).items())]
+    # Variables may hold secrets, so they travel on standard input: every user of the host can read a command line.
+    exports = shlex.join(["export", *(f"{key}={value}" for key, value in env.items())]) if env else ""
+    command = ["sh", "-c", 'eval "$(cat)" && exec "$@" </dev/null', "sh", *words] if env else words
     tagged = f'env -i "{openssh.TAG}=${openssh.TAG}" timeout -k 5 "$limit" env "$@"'
-    script = f'cd "$1" || exit 126; limit=$2; shift 2; exec {tagged} </dev/null'
-    status, out, err = host.sh(script, cwd or "/", f"{seconds:.1f}", *given, *words, seconds=seconds + 30)
+    script = f'cd "$1" || exit 126; limit=$2; shift 2; exec {tagged}' + ("" if env else " </dev/null")
+    given = (cwd or "/", f"{seconds:.1f}", f"PATH={programs.PATH}", *command)
+    status, out, err = host.sh(script, *given, data=os.fsencode(exports), seconds=seconds + 30)
     if status == 124:
         raise programs.TimedOut(words, f"did not end within {seconds:.0f} s", err)
     if status in (126, 127):
@@ -371,12 +377,16 @@ def _newest_aside(host: Shell, path: Path) -> Path:
     return Path(found.strip()) if found.strip() else path
 
 
+def _no_http(url: str) -> NoReturn:
+    raise net.probe_error(url, "the host has no Python")
+
+
 THERE: dict[Callable[..., Any], Callable[..., Any]] = {
     programs.run: _run,
     programs.which: _which,
     net.clock: lambda host: float(host.do("date +%s.%N")),
-    net.metrics: lambda host, url, ca, cert, key: "",
-    net.healthy: lambda host, url, ca, cert, key: None,
+    net.metrics: lambda host, url, ca, cert, key: _no_http(f"{url}/metrics"),
+    net.healthy: lambda host, url, ca, cert, key: _no_http(f"{url}/health"),
     net.ready: lambda host, url: "" if _answers(host, url, net.ANSWER_SECONDS) else f"nothing listens at {url}",
     net.answers: lambda host, url, seconds=3.0: _answers(host, url, seconds),
     net.unresolved: _unresolved,

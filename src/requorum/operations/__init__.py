@@ -20,6 +20,7 @@ MODULES = (
     "check",
     "cleanup",
     "cleanup_remains",
+    "credentials",
     "cron",
     "evidence",
     "fence",

@@ -11,7 +11,7 @@ from pathlib import Path
 
 from requorum.deployments import kinds
 from requorum.errors import Locked, Refused, RequorumError, StoppedMidway
-from requorum.hosts import net, processes
+from requorum.hosts import processes
 from requorum.hosts.connection import Connection
 from requorum.operations import plan as plans
 from requorum.operations import survey as surveys
@@ -23,6 +23,7 @@ from requorum.proof import check, prove, readiness
 from requorum.reports.survey import SurveyAndVerdict
 from requorum.run import lock
 from requorum.run.context import folders_of
+from requorum.survey import at_hand, health
 from requorum.survey.evidence import LiveEvidence
 from requorum.verdict import hazards, values
 
@@ -123,16 +124,21 @@ def _change(world: World, member: PlanMember, run: str) -> None:
         kind.put_back(host, member.deployment, run)
         raise RequorumError("its configuration did not read back as it should, and was put back")
     deadline = time.monotonic() + prove.HEALTH_SECONDS
-    while _restarts(member) and (
-        before & _pids(host, folders_of(member)) or not host.call(net.healthy, now.endpoint, now.ca, now.cert, now.key)
-    ):
+    while _restarts(member) and (reason := _not_back(host, member, before)):
         if time.monotonic() > deadline:
             kind.put_back(host, member.deployment, run)
             raise RequorumError(
-                f"its new pod did not serve within {prove.HEALTH_SECONDS:.0f} s; its manifest was put back"
+                f"its new pod did not serve within {prove.HEALTH_SECONDS:.0f} s ({reason}); its manifest was put back"
             )
         time.sleep(0.5)
     kind.remove_set_aside(host, member.deployment, run)
+
+
+def _not_back(host: Connection, member: PlanMember, old_pids: set[int]) -> str:
+    """Return why a restarted member does not serve yet, or an empty string."""
+    if old_pids & _pids(host, folders_of(member)):
+        return "the old etcd is still running"
+    return health.check(host, member.config, lambda: at_hand.find(host, member.deployment, member.config)).reason
 
 
 def _pids(host: Connection, folders: list[Path]) -> set[int]:

@@ -8,6 +8,7 @@ import time
 from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 
 from requorum.deployments import kinds, probes
@@ -16,7 +17,7 @@ from requorum.etcd import versions
 from requorum.etcdfiles import datadir
 from requorum.etcdfiles.faults import EtcdFileError
 from requorum.etcdfiles.mvcc.usage import Usage
-from requorum.hosts import busy, files, net, processes
+from requorum.hosts import busy, files, processes
 from requorum.hosts.bounds import seconds_for
 from requorum.hosts.everywhere import at_once
 from requorum.operations import check
@@ -32,7 +33,7 @@ from requorum.reports.power import DbSize, Maintenance, Measured
 from requorum.reports.survey import SurveyAndVerdict
 from requorum.run import earlier, lock, room
 from requorum.run.context import folders_of
-from requorum.survey import disks
+from requorum.survey import at_hand, disks, health
 from requorum.survey.evidence import DbEvidence, LiveEvidence, Survey
 from requorum.verdict import values
 from requorum.verdict.startasis import why_not
@@ -60,6 +61,7 @@ def maintain(
     judged = surveys.judged(surveys.survey_hosts(world, in_full=False))
     survey, cluster = judged.survey, judged.verdict.cluster
     earlier.look(survey, world.connections, take_over=False)
+    check.require_root(world, survey)
     _gate_corrupt(world, survey)
     members = [
         make.planned_member(one, "keep", "", survey, "", "") for one in survey.members if shutdown.understood(one)
@@ -96,10 +98,18 @@ def maintain(
         if dry_run:
             return found
         _gate_room(members, found)
-        operator.gate(_question(proof), cluster)
+        probed = [
+            member.host
+            for member in members
+            if member not in looping
+            and probes.kills_in_defragmentation(world.connections[member.host], member.deployment)
+        ]
+        operator.gate(_question(proof, probed), cluster)
         _alone(world, members)
         try:
-            return _make_room(asked, members, proof, found, tell)
+            return _make_room(
+                asked, members, _actions(asked, proof, partial(_guard, world, members, looping)), found, tell
+            )
         except (RequorumError, OSError, KeyboardInterrupt) as err:
             raise StoppedMidway(
                 str(err) or "interrupted",
@@ -173,16 +183,35 @@ def _gate_loop(judged: SurveyAndVerdict, looping: Sequence[PlanMember]) -> None:
 def _out_of_the_loop(world: World, member: PlanMember, stack: contextlib.ExitStack) -> None:
     """Have kubelet start etcd without its back-off, and stop kubelet before its probe has failed often enough."""
     host, config = world.connections[member.host], member.config
-    deadline = time.monotonic() + prove.HEALTH_SECONDS
+    deadline, reason = time.monotonic() + prove.HEALTH_SECONDS, "kubelet has not started it"
     while time.monotonic() < deadline:
         kinds.of(member.deployment).start(host, member.deployment, Path(member.tools.etcd))
         while not host.call(processes.holders_of, folders_of(member)) and time.monotonic() < deadline:
             time.sleep(0.2)
         stack.enter_context(probes.paused(host))
         while host.call(processes.holders_of, folders_of(member)) and time.monotonic() < deadline:
-            if host.bare or host.call(net.healthy, config.endpoint, config.ca, config.cert, config.key):
+            probe = health.check(host, config, lambda: at_hand.find(host, member.deployment, config))
+            if probe.serving:
                 return
+            reason = probe.reason
             time.sleep(0.5)
+    raise Refused(
+        f"{member.name} does not serve after {prove.HEALTH_SECONDS:.0f} s: {reason}",
+        code="not-all-serving",
+        changed=UNCHANGED,
+        hint="run `requorum survey` to see what to do",
+    )
+
+
+def _guard(
+    world: World, members: Sequence[PlanMember], paused: Sequence[PlanMember], target: Asked
+) -> contextlib.AbstractContextManager[None]:
+    """Keep kubelet from killing etcd while ``target`` is defragmented. ``paused`` have their kubelet stopped already."""
+    at_once(lambda member: probes.set_timer(world.connections[member.host]), paused)
+    for member in members:
+        if member.name == target.name and member not in paused:
+            return probes.defragmenting(target.host, member.deployment)
+    return contextlib.nullcontext()
 
 
 def _unwell(judged: SurveyAndVerdict) -> Refused:
@@ -239,23 +268,27 @@ def _gate_room(members: Sequence[PlanMember], found: Maintenance) -> None:
             )
 
 
-def _question(proof: Proof) -> str:
+def _question(proof: Proof, probed: Sequence[str]) -> str:
+    pause = (
+        f" On {', '.join(probed)}, kubelet is stopped during that member's turn, so that its liveness probe does not kill etcd. "
+        f"Pods keep running, but the node can become NotReady."
+    )
     who = "that member serves nobody" if len(proof.rows) > 1 else "THE CLUSTER SERVES NOBODY"
     return (
         f"The history before revision {proof.revision - 1} is deleted; no key changes. Then each member is defragmented, the "
-        f"leader last: meanwhile {who}."
+        f"leader last: meanwhile {who}.{pause if probed else ''}"
     )
 
 
 def _make_room(
     asked: Sequence[Asked],
     members: Sequence[PlanMember],
-    proof: Proof,
+    actions: Iterator[Measured],
     found: Maintenance,
     tell: Callable[[Measured], object],
 ) -> Maintenance:
     snapshot, done = _snapshot(asked, members, found), []
-    for measured in _actions(asked, proof):
+    for measured in actions:
         tell(measured)
         done.append(measured)
     dbs = at_once(_size, asked)
@@ -293,7 +326,9 @@ def _snapshot(asked: Sequence[Asked], members: Sequence[PlanMember], found: Main
     return ""
 
 
-def _actions(asked: Sequence[Asked], proof: Proof) -> Iterator[Measured]:
+def _actions(
+    asked: Sequence[Asked], proof: Proof, guard: Callable[[Asked], contextlib.AbstractContextManager[None]]
+) -> Iterator[Measured]:
     if (last := proof.revision - 1) > max(proof.compacted, 0):
         before, began = _size(asked[0]), time.monotonic()
         room.compact(asked[0], last)
@@ -304,7 +339,8 @@ def _actions(asked: Sequence[Asked], proof: Proof) -> Iterator[Measured]:
     while left:
         member, before = min(zip(left, at_once(_size, left), strict=True), key=lambda pair: pair[1].leader)
         began = time.monotonic()
-        prove.tell(member, "defrag", seconds=room.DEFRAG_SECONDS)
+        with guard(member):
+            prove.tell(member, "defrag", seconds=room.DEFRAG_SECONDS)
         at_once(lambda one: prove.wait_healthy(one, lambda _: "", prove.SETTLE_SECONDS), asked)
         yield _measured(f"defragment {member.name}", before.size, _size(member).size, began)
         left.remove(member)

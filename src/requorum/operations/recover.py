@@ -23,12 +23,13 @@ from requorum.operations.operator import Operator
 from requorum.procedures.names import of_plan
 from requorum.procedures.values import Plan
 from requorum.procedures.weaker import weaker
+from requorum.proof import access
 from requorum.proof.prove import Proof
 from requorum.reasons import Reason, merged, reasons_of, with_warnings
 from requorum.reports.plan import Planned
 from requorum.reports.runs import LeftFenced, Recovery, Snapshot
 from requorum.reports.survey import SurveyAndVerdict
-from requorum.run import alive, execute, fetch, hook_origin, lock, precheck, runbook, space, wayout
+from requorum.run import alive, execute, fetch, hook_origin, lock, membership, precheck, runbook, space, wayout
 from requorum.run import journal as journals
 from requorum.run.context import Context
 from requorum.run.journal import Journal
@@ -112,6 +113,7 @@ def recover_saved(plan: Plan, at: Where, operator: Operator) -> Recovery:
     programs = hosts.programs_of_plan(plan, at)
     with hosts.of_plan(plan, at) as connections:
         _gate_world(plan, connections, programs, operator)
+        access.warn_if_missing(plan, connections, at.tell)
         gate_outage(plan, connections, programs, operator)
         report = _whole(carry_out(_journal(plan, connections), programs, operator, fresh=True))
     return after_recovery.finish(report, at, operator)
@@ -130,6 +132,9 @@ def resume(
         operator.gate_name(journal.plan.cluster)
         leaving = gate_absent(journal, without)
         programs = hosts.programs_of_plan(journal.plan, at)
+        context = run_hosts.context_of(journal, at)
+        membership.require_root(context)
+        access.warn_if_missing(journal.plan, context.connections, at.tell)
         report = _whole(carry_out(journal, programs, operator, take_over=take_over, leaving=leaving))
     return after_recovery.finish(report, at, operator)
 
@@ -264,6 +269,7 @@ def _gate_world(plan: Plan, connections: Connections, programs: Binaries | None,
             lock.gate_free(connections[member.host], member, plan.run)
     if less or not why:
         space.require_room(plan, survey)
+        access.gate_recovery(plan, survey, connections)
     if less:
         text = f"the cluster has changed since this plan was made, and promises less: {'; '.join(less)}"
         if operator.yes:

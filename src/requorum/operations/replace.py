@@ -2,8 +2,8 @@
 
 from collections.abc import Sequence
 
+from requorum.operations import check, recover, rollback
 from requorum.operations import plan as plans
-from requorum.operations import recover, rollback
 from requorum.operations import survey as surveys
 from requorum.operations.blockers import Blockers
 from requorum.operations.hosts import World
@@ -23,7 +23,9 @@ def plan_replacement(world: World, name: str, *, on: str = "", powered_off: Sequ
 
 
 def _survey(world: World, powered_off: Sequence[str]) -> SurveyAndVerdict:
-    return surveys.judged(surveys.survey_hosts(world, (), powered_off, in_full=False))
+    survey = surveys.survey_hosts(world, (), powered_off, in_full=False)
+    check.require_root(world, survey)
+    return surveys.judged(survey)
 
 
 def _plan(world: World, judged: SurveyAndVerdict, name: str, on: str, powered_off: Sequence[str]) -> Planned:

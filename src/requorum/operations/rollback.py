@@ -20,7 +20,7 @@ from requorum.operations.hosts import Where
 from requorum.operations.operator import Operator
 from requorum.procedures.values import PlanMember, trees_of, work_of
 from requorum.reports.runs import PartLeft, Refusal, Rollback, RollbackPreview
-from requorum.run import holdings, lock, order, preview, strays, superseded, wayout, writes
+from requorum.run import holdings, lock, membership, order, preview, strays, superseded, wayout, writes
 from requorum.run import journal as journals
 from requorum.run import rollback as rollback_run
 from requorum.run.context import Context
@@ -162,6 +162,8 @@ def _gate(context: Context, current: Sequence[Holding]) -> None:
     if found is not None:
         raise superseded.refusal(run, found)
     _gate_lost_journal(context)
+    if any(step.kind == "add learner" for step in context.begun()):
+        membership.require_root(context)
     rollback_run.gate(context)
 
 
@@ -251,6 +253,7 @@ def _report(context: Context, first: int, undone: int, left: dict[str, str]) -> 
         running=tuple(member.name for member, runs in zip(members, running, strict=True) if runs),
         stopped=tuple(member.name for member, runs in zip(members, running, strict=True) if runs is False),
         fenced_by_hand=tuple(member.name for member in members if _has_manual_fence(context, member)),
+        restart_clients=served and context.plan.auth_enabled,
         held=tuple(member.name for member in held),
         go_on=_recovery_without(journal, left) if 2 * len(held) > len(context.plan.members) else "",
     )

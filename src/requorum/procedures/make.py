@@ -6,7 +6,7 @@ from dataclasses import replace
 
 from requorum.errors import Refused
 from requorum.etcd.versions import minor_of, numbers
-from requorum.procedures import gates, names, rejoining
+from requorum.procedures import authentication, gates, names, rejoining
 from requorum.procedures.values import Phase, Plan, PlanHost, PlanMember, Step, StepKind, images_of
 from requorum.reasons import Reason, add_warnings, reasons_of, with_warnings
 from requorum.survey.around_values import Around
@@ -318,6 +318,8 @@ def _rebuild_plan(
     ]
     if keys := around.v2_keys(survey):
         warnings.append(Reason(code="v2-keys-dropped", text=f"{keys} are not carried over: no db holds them"))
+    if auth_enabled := authentication.user_store(survey, source).enabled:
+        warnings.append(authentication.RESTART_CLIENTS)
     bump = source.bump
     unproven = source.loss.unproven
     if not source.loss.known and not unproven:
@@ -344,6 +346,7 @@ def _rebuild_plan(
         kind="rebuild",
         source=source,
         source_on=bench.name,
+        auth_enabled=auth_enabled,
         token=f"requorum-{run}",
         bump=bump,
         least_revision=_least_revision(survey, source, bump),
@@ -398,6 +401,7 @@ def new_plan(
         danger_findings=dangers,
         seen_revision=survey.seen_revision,
         full=any(_is_full(member) for member in survey.members),
+        auth_enabled=authentication.user_store(survey).enabled,
         earlier_runs=_runs_kept(survey),
         hosts=tuple(
             PlanHost(name=host.name, roles=host.roles, address=host.address, services=host.services, pods=host.pods)

@@ -10,7 +10,6 @@ from requorum.procedures.values import Plan, PlanMember
 from requorum.reasons import Reason, with_warnings
 from requorum.survey.compared import not_compared
 from requorum.survey.evidence import (
-    DbEvidence,
     LiveEvidence,
     LogEvidence,
     MemberConfig,
@@ -233,14 +232,6 @@ def _listed(live: Sequence[MemberEvidence]) -> tuple[Peer, ...]:
     for member in live:
         if isinstance(member.live, LiveEvidence) and member.live.members:
             return member.live.members
-    if any(isinstance(member.db, DbEvidence) and member.db.auth_enabled for member in live):
-        raise Refused(
-            "users and roles are in force: without a password the cluster does not tell who its members are, and requorum asks "
-            "for none",
-            code="auth-enabled",
-            hint="type etcdctl --user root member remove, and member add; then start that etcd on an empty data dir, with the "
-            "settings that member add prints",
-        )
     raise Refused(
         "no member that serves could be asked who the members are",
         code="members-unknown",

@@ -57,16 +57,10 @@ def decide(survey: Survey, verdict: Verdict, *, interrupted: bool, forced: bool)
     plain = not living and not identities(survey).moved and not any(map(_fenced, survey.members))
     as_is = verdict.kind == values.START_AS_IS and verdict.start is not None and not verdict.refusal
     whole = as_is and verdict.start is not None and not verdict.start.left_behind
-    if plain and certificate and all(poweroff.unchanged(member, certificate) for member in survey.members):
-        level = len({(disk.term, disk.index, disk.revision) for disk in certificate.disks}) == 1
-        # A recovery refuses a cluster with users; to one whose disks are all as they were, and alike, that does not matter.
-        users = verdict.refusal_code == "auth-enabled" and not any(map(why_not, survey.members))
-        if whole or (users and level and not verdict.unsurveyed and not (verdict.differences or survey.forks)):
-            which = f"the disks of {', '.join(everybody)} are" if verdict.unsurveyed else "every disk is"
-            why = (
-                f"{which} as the shutdown of {poweroff.when(certificate)} left {'them' if verdict.unsurveyed else 'it'}"
-            )
-            return Decision(way="start", why=why, start=everybody)
+    if plain and whole and certificate and all(poweroff.unchanged(member, certificate) for member in survey.members):
+        which = f"the disks of {', '.join(everybody)} are" if verdict.unsurveyed else "every disk is"
+        why = f"{which} as the shutdown of {poweroff.when(certificate)} left {'them' if verdict.unsurveyed else 'it'}"
+        return Decision(way="start", why=why, start=everybody)
     if plain and whole and (interrupted or forced):
         return Decision(way="start", why="the disks can start as they are", start=everybody)
     lacking = (

@@ -241,6 +241,8 @@ class Plan:
     rolled_back_writes: tuple[RolledBackWrites, ...] = ()
     spares: tuple[str, ...] = ()
     highest: tuple[str, ...] = ()
+    auth_enabled: bool = False
+    """Whether the cluster that serves at the end has authentication enabled. A plan holds no credentials."""
 
     @property
     def switches(self) -> bool:

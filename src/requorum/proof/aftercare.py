@@ -4,11 +4,11 @@ import base64
 from functools import partial
 from typing import Any
 
-from requorum.etcd import client
 from requorum.hosts import programs
 from requorum.hosts.everywhere import at_once
 from requorum.kubernetes.aftercare import MASTERS, REGISTRY, WEBHOOKS, master_note, webhook_notes
-from requorum.proof.prove import CALL_SECONDS, Asked
+from requorum.proof.prove import Asked
+from requorum.survey.endpoint import Denied
 
 
 def look(member: Asked) -> tuple[str, ...]:
@@ -16,7 +16,7 @@ def look(member: Asked) -> tuple[str, ...]:
     try:
         masters, *hooks = at_once(partial(_get, member), [MASTERS, *(f"{REGISTRY}{kind}/" for kind in WEBHOOKS)])
         leases = _leases(member) if masters else set()
-    except (programs.ProgramError, KeyError, TypeError, ValueError):
+    except (programs.ProgramError, Denied, KeyError, TypeError, ValueError):
         return ()
     notes = [note for some in hooks for key, kv in some for note in webhook_notes(key, _value(kv))]
     notes += [master_note(key, member.flags) for key, kv in masters if int(kv.get("lease", 0)) not in leases]
@@ -24,9 +24,7 @@ def look(member: Asked) -> tuple[str, ...]:
 
 
 def _get(member: Asked, prefix: str) -> list[tuple[str, dict[str, Any]]]:
-    answer = member.host.call(
-        client.ctl_json, member.tools, member.flags, ["get", prefix, "--prefix"], seconds=CALL_SECONDS
-    )
+    answer = member.json(["get", prefix, "--prefix"])
     return [(base64.b64decode(pair["key"]).decode(errors="replace"), pair) for pair in answer.get("kvs") or []]
 
 
@@ -35,5 +33,5 @@ def _value(kv: dict[str, Any]) -> bytes:
 
 
 def _leases(member: Asked) -> set[int]:
-    answer = member.host.call(client.ctl_json, member.tools, member.flags, ["lease", "list"], seconds=CALL_SECONDS)
+    answer = member.json(["lease", "list"])
     return {int(lease["id"]) for lease in answer.get("leases") or []}

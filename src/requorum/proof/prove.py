@@ -14,43 +14,27 @@ from typing import Any, Literal
 
 from requorum.deployments.config import MemberConfig
 from requorum.errors import RequorumError
-from requorum.etcd import client, output
-from requorum.etcd.binaries import Binaries
+from requorum.etcd import output
 from requorum.hosts import net, programs
 from requorum.hosts.bounds import seconds_for
-from requorum.hosts.connection import Connection
 from requorum.hosts.everywhere import at_once
 from requorum.proof import alarms, gathered
 from requorum.reasons import Reason, add_warnings, with_warnings
-from requorum.survey import live
-from requorum.survey.evidence import Peer
+from requorum.survey import endpoint, health, live
+from requorum.survey.endpoint import Denied, Endpoint
+from requorum.survey.evidence import Peer, Unknown
 
 HEALTH_SECONDS = 180.0
 SETTLE_SECONDS = 30.0
 GRACE_SECONDS = 1.0
-CALL_SECONDS = 10.0
+CALL_SECONDS = endpoint.CALL_SECONDS
 LOOKS = 4
 """So many times a member is looked at before it is said to differ: what a status tells is not read at one instant."""
 KEEP = "keep every member's disk as it is, and replace none of them before you know which of them is right"
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Asked:
-    """A member that is asked on its own host, with the certificates that lie there."""
-
-    host: Connection
-    tools: Binaries
-    config: MemberConfig
-
-    @property
-    def name(self) -> str:
-        """The member's name."""
-        return self.config.name
-
-    @property
-    def flags(self) -> list[str]:
-        """etcdctl's flags."""
-        return client.client_flags(self.config.endpoint, self.config.ca, self.config.cert, self.config.key)
+Asked = Endpoint
+"""The name under which the Python API returns an endpoint."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -74,7 +58,7 @@ class Row:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Proof:
-    """What was found. ``hash`` is the same on every member at ``revision``, and empty where they serve different data;
+    """What was found. ``hash`` is the same on every member at ``revision``, and empty where they differ or deny it;
     ``warnings`` are what is left to do, ``notes`` what may hinder Kubernetes' return. ``refuses_writes`` says why, and the way
     out; it is empty where no alarm stands. The history is ``compacted`` up to that revision, if it is above 0."""
 
@@ -93,10 +77,6 @@ class Proof:
 
 class NotHealthy(RequorumError):
     """failed: a member runs, and has no leader in time"""
-
-
-class WantsUser(RequorumError):
-    """failed: a member answers nobody without a password"""
 
 
 class Different(RequorumError):
@@ -131,9 +111,12 @@ def compare(
     ``later`` are the ids of members that are not missed: they join once these are proven. For ``as_newest``
     see :func:`hash_at`: it reads each db twice if a client writes.
     """
+    every, members = members, without_closed_learners(members)
+    skipped = [member.name for member in every if member not in members]
     statuses = _settled(members, quiet=quiet)
     lists = at_once(lambda pair: _listed(*pair), zip(members, statuses, strict=True))
     gathered.one_cluster(members, statuses, lists)
+    later = [*later, *(peer.id for listed in lists for peer in listed or () if peer.name in skipped)]
     behind: tuple[Reason, ...] = ()
     if not quiet:
         statuses, behind = _come_to_one(members, statuses)
@@ -155,11 +138,26 @@ def compare(
         rows=rows,
         alarms=tuple(sorted({alarm.kind for alarm in raised})),
         warnings=(),
+        notes=tuple(f"{name} was not compared: a learner accepts no password login" for name in skipped),
         refuses_writes=alarms.way_out(raised, names, etcdctl, revision - 1),
     )
     return with_warnings(
         proof, (*behind, *gathered.absent(statuses, lists, later), *gathered.elsewhere(members, statuses, lists))
     )
+
+
+def without_closed_learners(members: Sequence[Asked]) -> list[Asked]:
+    """Leave out the learners whose status needs a password login, which no learner serves."""
+    return [member for member, closed in zip(members, at_once(_is_closed_learner, members), strict=True) if not closed]
+
+
+def _is_closed_learner(member: Asked) -> bool:
+    if member.host.credentials and member.host.credentials.password:
+        try:
+            _status(member, log_in=False)
+        except Denied:
+            return output.NOT_FOR_LEARNER in health.read_fault(member)
+    return False
 
 
 def unequal(members: Sequence[Asked], why: str) -> Proof:
@@ -180,30 +178,25 @@ def unequal(members: Sequence[Asked], why: str) -> Proof:
     )
 
 
-def ask(member: Asked, words: Sequence[str], seconds: float = CALL_SECONDS) -> Any:
+def ask(member: Asked, words: Sequence[str], seconds: float = CALL_SECONDS, *, log_in: bool = True) -> Any:
     """What etcdctl answers as JSON; raises RequorumError."""
     try:
-        return member.host.call(client.ctl_json, member.tools, member.flags, words, seconds=seconds)
+        return member.json(words, seconds, log_in=log_in)
     except programs.ProgramError as err:
-        if output.NO_USER in err.detail:
-            raise WantsUser(
-                f"users and roles are in force: {member.name} serves, and tells nobody more without a password"
-            ) from err
         raise RequorumError(f"{member.name} does not answer: {programs.last_line(err.detail) or err}") from err
 
 
 def tell(member: Asked, *words: str, seconds: float = CALL_SECONDS, hint: str = "") -> str:
     """What etcdctl prints of a command that has no JSON; raises RequorumError."""
-    argv = [member.tools.etcdctl, *member.flags, f"--command-timeout={seconds:.0f}s", *words]
     try:
-        return member.host.call(programs.run, argv, seconds=seconds + 5, env={"ETCDCTL_API": "3"}).out
+        return member.text(words, seconds)
     except programs.ProgramError as err:
         said = programs.last_line(err.detail) or err
         raise RequorumError(f"{member.name}: etcdctl {' '.join(words)}: {said}", hint=hint) from err
 
 
-def _status(member: Asked) -> dict[str, Any]:
-    answer = ask(member, ["endpoint", "status"])
+def _status(member: Asked, *, log_in: bool = True) -> dict[str, Any]:
+    answer = ask(member, ["endpoint", "status"], log_in=log_in)
     try:
         status: dict[str, Any] = answer[0]["Status"]
         int(status["header"]["revision"])
@@ -235,46 +228,35 @@ def wait_healthy(member: Asked, dead: Dead, seconds: float = HEALTH_SECONDS) -> 
     deadline = began + seconds
     config, host = member.config, member.host
     while True:
-        # etcdctl takes a while to start, and is only started when it is worth while.
-        ready = host.call(net.healthy, config.endpoint, config.ca, config.cert, config.key)
-        if not ready and time.monotonic() > began + GRACE_SECONDS and (why := dead(config)):
+        probe = health.check(host, config, lambda: member.tools)
+        if not probe.serving and time.monotonic() > began + GRACE_SECONDS and (why := dead(config)):
             raise RequorumError(f"{member.name} does not run: {why}", hint="look at its log, then resume")
-        reason = f"nothing listens at {config.endpoint}, or it has no leader yet"
-        listens = bool(ready) or host.call(net.answers, config.endpoint)
-        if ready or (ready is None and listens):
-            reason = _reads(member)
-            if not reason:
-                return
-            if ready and output.NO_USER in reason:
-                return  # whoever asks it next is told so
-        if listens and _serves_all_the_same(member):
+        reason = probe.reason or health.read_fault(member)
+        if not reason or (host.call(net.answers, config.endpoint) and _serves_all_the_same(member)):
             return
         if time.monotonic() > deadline:
             raise NotHealthy(
                 f"{member.name} ({config.endpoint}) is not healthy after {seconds:.0f} s: {reason}",
                 hint="look at its log; the command that goes on is printed below",
             )
-        time.sleep(0.1 if ready is not None else 0.3)
+        time.sleep(0.3 if host.bare else 0.1)
 
 
 def _serves_all_the_same(member: Asked) -> bool:
     """Whether a member serves although its /health stays bad: a learner that knows a leader, as that asks for a linearizable
     read; or one with two alarms of a kind, of which etcd 3.5.1 leaves out one (measured)."""
     with contextlib.suppress(RequorumError):
-        status = _status(member)
+        try:
+            status = _status(member, log_in=False)
+        except Denied:
+            fault = health.read_fault(member)
+            if output.NOT_FOR_LEARNER not in fault:
+                return not fault
+            measured = health.measure(member.host, member.config)
+            return isinstance(measured, Unknown) or measured.has_leader  # the proof reports it as not compared
         learner, alarmed = bool(status.get("isLearner")), bool(status.get("errors"))
-        return bool(status.get("leader")) and (learner or (alarmed and not _reads(member)))
+        return bool(status.get("leader")) and (learner or (alarmed and not health.read_fault(member)))
     return False
-
-
-def _reads(member: Asked) -> str:
-    """Why a member does not answer a linearizable read, for which it needs its quorum; empty when it does. ``endpoint health``
-    makes the same read, but calls a member unhealthy while an alarm stands."""
-    try:
-        member.host.call(client.ctl_json, member.tools, member.flags, ["get", "health"], seconds=3)
-    except programs.ProgramError as err:
-        return programs.last_line(err.detail) or str(err)
-    return ""
 
 
 def _settled(members: Sequence[Asked], *, quiet: bool) -> list[dict[str, Any]]:

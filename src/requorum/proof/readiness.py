@@ -3,6 +3,8 @@
 from collections.abc import Iterator, Sequence
 from typing import Literal
 
+from requorum.proof.access import Problem
+from requorum.survey.endpoint import CREDENTIALS_HINT
 from requorum.survey.evidence import DbEvidence, HostEvidence, MemberConfig, MemberEvidence, Place, Survey, Unknown
 from requorum.verdict import around, hazards, values, versions
 from requorum.verdict.codes import FindingCode
@@ -99,6 +101,13 @@ def _joined(parts: Sequence[str]) -> str:
     return "; ".join(filter(None, parts))
 
 
+def of_credentials(problem: Problem) -> Finding:
+    """Return the finding for a problem with the etcd credentials. A recovery refuses only wrong ones."""
+    level: Level = "danger" if problem.kind == "wrong" else "warning"
+    text = problem.text if problem.kind == "unchecked" else f"{problem.text}; {CREDENTIALS_HINT}"
+    return Finding(code=CODES["users"], level=level, subject="cluster", text=text, name="users")
+
+
 def holes(survey: Survey, verdict: Verdict, powered_off: Sequence[str]) -> Iterator[Finding]:
     """What the inventory does not name, and what would have a rebuild of the whole cluster refused."""
     dbs = [member.db for member in survey.members if isinstance(member.db, DbEvidence)]
@@ -111,7 +120,6 @@ def holes(survey: Survey, verdict: Verdict, powered_off: Sequence[str]) -> Itera
     tried: list[Tried] = [
         ("members", "danger", missing and f"the inventory has no host for {missing}, which votes: add it"),
         ("programs", "danger", _joined(versions.refusal(survey, survey.members, as_is=False)) if dbs else ""),
-        ("users", "danger", "users and roles are in force: recover refuses that" * any(db.auth_enabled for db in dbs)),
         (
             "no-control-plane",
             "warning",

@@ -98,6 +98,8 @@ class Rollback:
     fenced_by_hand: tuple[str, ...] = ()
     held: tuple[str, ...] = ()
     go_on: str = ""
+    restart_clients: bool = False
+    """Whether clients may hold authentication tokens that the old data does not know."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

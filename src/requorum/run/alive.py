@@ -7,12 +7,11 @@ operator's own word for stopping what lives is ``requorum fence``.
 from collections.abc import Sequence
 
 from requorum.errors import Refused, RequorumError
-from requorum.hosts import net
 from requorum.hosts.connection import Connection, Here
 from requorum.hosts.everywhere import at_once
 from requorum.procedures.values import Plan, PlanMember
 from requorum.run.context import Context
-from requorum.survey import live
+from requorum.survey import health, live
 from requorum.survey.evidence import LiveEvidence, Peer
 from requorum.verdict.words import who_leads
 
@@ -94,7 +93,7 @@ def _leads(context: Context, member: PlanMember) -> bool:
     """Whether a member serves: by its own health, which needs no program, else by its status."""
     host, config = context.host(member), member.config
     try:
-        if host.call(net.healthy, config.endpoint, config.ca, config.cert, config.key):
+        if health.check(host, config, lambda: context.tools(member)).serving:
             return True
         if not live.answers(host, config.endpoint):
             return False

@@ -6,15 +6,15 @@ from collections.abc import Sequence
 from typing import Any
 
 from requorum.errors import RequorumError, Unreachable
-from requorum.etcd import client, output
+from requorum.etcd import output
 from requorum.hosts import programs
 from requorum.procedures.values import PlanMember
-from requorum.proof import prove
+from requorum.proof import access, prove
 from requorum.run.context import Context
 from requorum.survey import live
+from requorum.survey.endpoint import Denied
 from requorum.survey.evidence import LiveEvidence, Peer
 
-CALL_SECONDS = 10.0
 QUORUM_SECONDS = 10.0
 """So long an election may take, or a supervisor that starts a member again."""
 STEADY_SECONDS = 60.0
@@ -48,6 +48,13 @@ def gate_quorum(context: Context, members: Sequence[PlanMember]) -> None:
         [member.host for member in down],
         "; ".join(dict.fromkeys(hint for member in down if (hint := why[member.name].hint))),
     )
+
+
+def require_root(context: Context) -> None:
+    """Raise Refused if a run changes the membership of a serving cluster, and that cluster denies root access."""
+    if context.plan.auth_enabled and context.plan.kind == "replace member":
+        reachable = [member for member in keeping(context) if member.host not in context.journal.absent]
+        access.require_root(map(context.asked_of, reachable))
 
 
 def votes(context: Context) -> bool:
@@ -96,13 +103,14 @@ def change(context: Context, *words: str) -> Any:
 def ctl(context: Context, speakers: Sequence[PlanMember], *words: str) -> Any:
     """Ask members that run, one after the other, until one answers; raises QuorumLost where none can."""
     failed = ""
+    denials = []
     for member in speakers:
-        config = member.config
-        flags = client.client_flags(config.endpoint, config.ca, config.cert, config.key)
         try:
-            return context.host(member).call(
-                client.ctl_json, context.tools(member), flags, list(words), seconds=CALL_SECONDS
-            )
+            return context.asked_of(member).json(words)
+        except Denied as err:
+            denials.append(
+                err
+            )  # a follower forwards a promotion without the credentials, so the leader may still accept it
         except Unreachable as err:
             failed = err.message
         except programs.ProgramError as err:
@@ -110,5 +118,7 @@ def ctl(context: Context, speakers: Sequence[PlanMember], *words: str) -> Any:
             if any(refusal in failed for refusal in _REFUSALS):
                 break
     else:
+        if denials and not failed:
+            raise denials[0]
         gate_quorum(context, speakers)
     raise RequorumError(f"etcdctl {' '.join(words)}: {failed}")

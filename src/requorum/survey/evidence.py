@@ -216,6 +216,10 @@ class LogEvidence:
     restored_at: int | None = None
     compactions: tuple[int, ...] = ()
     shared_changes: tuple[int, ...] = ()
+    auth_enabled_at: int = 0
+    """The last classified entry that enables authentication, or 0."""
+    users_changed_at: int = 0
+    """The last classified entry that changes who may log in, or 0."""
     cut_off: CutOff | None = None
     behind: int | None = None
     refusal_codes: tuple[LogRefusalCode, ...] = ()
@@ -411,6 +415,8 @@ class LiveEvidence:
     applied_index: int = 0
     hash: str = ""
     next_at: str = ""
+    denied: str = ""
+    """Why authentication denied the request for its status or its hash."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

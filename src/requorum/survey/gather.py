@@ -45,6 +45,7 @@ from requorum.survey import (
     without_python,
 )
 from requorum.survey.codes import HOLDS_NOTHING
+from requorum.survey.endpoint import Endpoint
 from requorum.survey.evidence import (
     Certificate,
     Comparison,
@@ -436,6 +437,10 @@ def read_dir(
         key=KEY,
         live=running.running,
     )
+    if isinstance(answer, Unknown) and answer.code == "auth-denied" and running.running:
+        assert config is not None
+        assert isinstance(binaries, Binaries)
+        answer = live.from_disk(Endpoint(host=connection, tools=binaries, config=config), answer, db, log)
     if isinstance(answer, LiveEvidence) and isinstance(log, LogEvidence) and answer.member_id == log.member_id:
         # one that wants a password does not tell
         answer = dataclasses.replace(answer, cluster_id=answer.cluster_id or log.cluster_id)

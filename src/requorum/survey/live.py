@@ -1,5 +1,6 @@
 """A running member is asked on its own host, with the certificates that lie there."""
 
+import contextlib
 import json
 from collections.abc import Callable, Sequence
 from dataclasses import replace
@@ -8,12 +9,14 @@ from urllib.parse import urlsplit
 
 from requorum.deployments.config import MemberConfig
 from requorum.errors import RequorumError
-from requorum.etcd import client, metrics, output
+from requorum.etcd import metrics
 from requorum.etcd.binaries import Binaries
 from requorum.hosts import net, programs
 from requorum.hosts.connection import Connection
 from requorum.hosts.everywhere import at_once
-from requorum.survey.evidence import LiveEvidence, MemberEvidence, Peer, Unknown
+from requorum.survey import health
+from requorum.survey.endpoint import Denied, Endpoint
+from requorum.survey.evidence import DbEvidence, LiveEvidence, LogEvidence, MemberEvidence, Peer, Unknown
 
 MOST_PORTS = 4
 """So many are tried where a member does not answer at its own: each may take seconds."""
@@ -56,13 +59,27 @@ def _other_urls(config: MemberConfig, ports: Sequence[int]) -> list[str]:
 
 
 def ask(connection: Connection, config: MemberConfig, binaries: Binaries) -> LiveEvidence | Unknown:
-    """A running member's own status."""
-    flags = client.client_flags(config.endpoint, config.ca, config.cert, config.key)
+    """Return a running member's status, from its metrics if authentication denies the request."""
+    member = Endpoint(host=connection, tools=binaries, config=config)
+    with contextlib.suppress(Denied):
+        return _status(member, log_in=False)
+    measured = health.measure(connection, config)
+    if not isinstance(measured, Unknown) and (measured.learner or not measured.has_leader):
+        return _from_metrics(measured)  # such a member serves no login
     try:
-        answer = connection.call(client.ctl_json, binaries, flags, ["endpoint", "status"], seconds=net.ANSWER_SECONDS)
-        status = answer[0]["Status"]
+        answer = _status(member, log_in=True)
+    except Denied as err:
+        if isinstance(measured, Unknown):
+            return Unknown(code="auth-denied", unknown=f"{err.message}; {measured.unknown}")
+        return replace(_from_metrics(measured), denied=err.message)
+    return answer if isinstance(answer, LiveEvidence) or isinstance(measured, Unknown) else _from_metrics(measured)
+
+
+def _status(member: Endpoint, *, log_in: bool) -> LiveEvidence | Unknown:
+    """Return the result of ``endpoint status`` and ``member list``; raises Denied."""
+    try:
+        status = member.json(["endpoint", "status"], net.ANSWER_SECONDS, log_in=log_in)[0]["Status"]
         header = status["header"]
-        listed = _listed(connection, binaries, flags)
         return LiveEvidence(
             member_id=int(header["member_id"]),
             cluster_id=int(header["cluster_id"]),
@@ -73,42 +90,58 @@ def ask(connection: Connection, config: MemberConfig, binaries: Binaries) -> Liv
             version=str(status.get("version", "")),
             errors=tuple(str(error) for error in status.get("errors") or ()),
             learner=bool(status.get("isLearner", False)),
-            members=listed,
+            members=() if status.get("isLearner") else _listed(member, log_in=bool(status.get("leader"))),
             applied_index=int(status.get("raftAppliedIndex", 0)),
         )
     except programs.ProgramError as err:
-        if output.NO_USER in err.detail and (told := _measured(connection, config)):
-            return told
         return Unknown(code="no-answer", unknown=f"it runs, but does not answer: {_plain(err.detail) or err}")
     except (KeyError, IndexError, TypeError, ValueError) as err:
         return Unknown(code="no-answer", unknown=f"it runs, but its answer cannot be read: {err!r}")
 
 
-def _measured(connection: Connection, config: MemberConfig) -> LiveEvidence | None:
-    """What a member that answers nobody without a password measures of itself; None where it does not tell."""
-    told = metrics.read(connection.call(net.metrics, config.endpoint, config.ca, config.cert, config.key))
-    if told is None:
-        return None
+def _from_metrics(measured: metrics.Measured) -> LiveEvidence:
     return LiveEvidence(
-        member_id=told.member_id,
+        member_id=measured.member_id,
         cluster_id=0,
-        leader=int(told.has_leader),
-        revision=told.revision,
-        raft_index=told.committed,
+        leader=int(measured.has_leader),
+        revision=measured.revision,
+        raft_index=measured.committed,
         raft_term=0,
-        version=told.version,
+        version=measured.version,
         errors=(),
-        learner=told.learner,
-        applied_index=told.applied,
+        learner=measured.learner,
+        applied_index=measured.applied,
     )
 
 
-def _listed(connection: Connection, binaries: Binaries, flags: Sequence[str]) -> tuple[Peer, ...]:
-    """The members that a running one knows of; none where it may not be asked (a learner)."""
+def from_disk(
+    member: Endpoint, denial: Unknown, db: DbEvidence | Unknown, log: LogEvidence | Unknown
+) -> LiveEvidence | Unknown:
+    """Return the state of a member that denies its status and has no readable metrics, so that it is not taken for dead.
+
+    A linearizable read shows whether it has a leader. Its db trails what it serves by one batch, 100 ms by default.
+    """
+    if not isinstance(db, DbEvidence) or not isinstance(log, LogEvidence) or health.read_fault(member):
+        return denial
+    return LiveEvidence(
+        member_id=log.member_id,
+        cluster_id=log.cluster_id,
+        leader=1,
+        revision=db.revision,
+        raft_index=max(log.commit, db.applied_index),
+        raft_term=0,
+        version=member.tools.version,
+        errors=(),
+        applied_index=db.applied_index,
+        denied=denial.unknown,
+    )
+
+
+def _listed(member: Endpoint, *, log_in: bool) -> tuple[Peer, ...]:
+    """Return the members that a running member knows; none if the request fails."""
     try:
-        answer = connection.call(client.ctl_json, binaries, flags, ["member", "list"], seconds=net.ANSWER_SECONDS)
-        return peers_of(answer)
-    except programs.ProgramError:
+        return peers_of(member.json(["member", "list"], net.ANSWER_SECONDS, log_in=log_in))
+    except (programs.ProgramError, Denied):
         return ()
 
 
@@ -149,24 +182,20 @@ def hashed(
     if len(asked) < 2:
         return list(members)
     revision = min(member.live.revision for member in asked if isinstance(member.live, LiveEvidence))
-    told = at_once(lambda member: _hash(connection_of(member), member, revision), asked)
-    hashes = dict(zip([member.name for member in asked], told, strict=True))
-    return [
-        replace(member, live=replace(member.live, hash=hashes[member.name]))
-        if member.name in hashes and isinstance(member.live, LiveEvidence)
-        else member
-        for member in members
-    ]
+    results = at_once(lambda member: _with_hash(connection_of(member), member, revision), asked)
+    return [replace(member, live=results[asked.index(member)]) if member in asked else member for member in members]
 
 
-def _hash(connection: Connection, member: MemberEvidence, revision: int) -> str:
-    config, binaries = member.config, member.tools
-    assert isinstance(config, MemberConfig)
-    assert isinstance(binaries, Binaries)
-    flags = client.client_flags(config.endpoint, config.ca, config.cert, config.key)
+def _with_hash(connection: Connection, member: MemberEvidence, revision: int) -> LiveEvidence:
+    assert isinstance(member.config, MemberConfig)
+    assert isinstance(member.tools, Binaries)
+    assert isinstance(member.live, LiveEvidence)
+    endpoint = Endpoint(host=connection, tools=member.tools, config=member.config)
     try:
-        words = ["endpoint", "hashkv", "--rev", str(revision)]
-        answer = connection.call(client.ctl_json, binaries, flags, words, seconds=HASH_SECONDS)[0]["HashKV"]
-        return f"{int(answer['hash']):x} revision {revision}, compacted at {int(answer.get('compact_revision', 0))}"
+        answer = endpoint.json(["endpoint", "hashkv", "--rev", str(revision)], HASH_SECONDS)[0]["HashKV"]
+        digest = f"{int(answer['hash']):x} revision {revision}, compacted at {int(answer.get('compact_revision', 0))}"
+    except Denied as err:
+        return replace(member.live, denied=err.message)
     except (RequorumError, programs.ProgramError, KeyError, IndexError, TypeError, ValueError):
-        return ""
+        return member.live
+    return replace(member.live, hash=digest)

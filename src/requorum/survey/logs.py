@@ -17,7 +17,7 @@ from requorum.etcdfiles.mvcc.dbfile import DbFacts, MemberRecord
 from requorum.etcdfiles.protowire import WireError
 from requorum.etcdfiles.raft import snapfile
 from requorum.etcdfiles.raft.snapfile import SnapFile
-from requorum.etcdfiles.replay import footing, requests, simulate
+from requorum.etcdfiles.replay import auth, footing, requests, simulate
 from requorum.etcdfiles.wal import chain, v2log, waldir
 from requorum.etcdfiles.wal.waldir import Log
 from requorum.survey import causes, voters
@@ -104,6 +104,7 @@ def read(
     if before is not None:
         cut = f"etcd has cut it: {os.path.basename(wal_dir)} holds what came behind, up to entry {index}"
         refusals = {"wal-truncated-by-etcd": cut, **refusals}
+    enabled_at, users_changed_at = auth.last_changes(near)
     return log, LogEvidence(
         wal_dir=wal_dir,
         cluster_id=log.cluster_id,
@@ -128,6 +129,8 @@ def read(
         restored_at=waldir.restored_at(log),
         compactions=compactions(near),
         shared_changes=shared_changes(near),
+        auth_enabled_at=enabled_at,
+        users_changed_at=users_changed_at,
         cut_off=cut_off,
         behind=log.behind,
     )

@@ -17,6 +17,7 @@ from requorum.etcd.binaries import Binaries
 from requorum.etcdfiles.mvcc.remnants import of_keys
 from requorum.hosts import programs
 from requorum.hosts.bounds import within
+from requorum.hosts.credentials import Credentials
 
 SECONDS = 30.0
 """What has not come by then is not compared."""
@@ -28,25 +29,29 @@ _Key = Tuple[int, int, bytes]
 """The revisions of its creation and of its last change, and its name."""
 
 
-@within(2 * (SECONDS + PAGE_SECONDS + 5) + 10)
-def remnants(binaries: Binaries, flags: Sequence[str], revision: int, key: str) -> tuple[bytes, bool]:
+@within(2 * (SECONDS + PAGE_SECONDS + client.LOGIN_SECONDS + 2) + 10)
+def remnants(
+    binaries: Binaries, flags: Sequence[str], revision: int, key: str, login: Credentials | None = None
+) -> tuple[bytes, bool]:
     """What a member that runs still serves of the time up to a revision, by its keys alone, and whether that is all that lived
     then: it is asked for that time, unless it was compacted since. As in :mod:`requorum.etcdfiles.mvcc.remnants`."""
     try:
-        rows, whole = _keys(binaries, flags, [f"--rev={revision}"])
+        rows, whole = _keys(binaries, flags, [f"--rev={revision}"], login)
     except programs.ProgramError:
-        rows, whole = _keys(binaries, flags, [])[0], False
+        rows, whole = _keys(binaries, flags, [], login)[0], False
     rows = sorted(row for row in rows if row[0] <= revision)
     return of_keys(rows[-MOST_KEYS:], revision, key), whole and len(rows) <= MOST_KEYS
 
 
-def _keys(binaries: Binaries, flags: Sequence[str], more: Sequence[str]) -> tuple[list[_Key], bool]:
+def _keys(
+    binaries: Binaries, flags: Sequence[str], more: Sequence[str], login: Credentials | None
+) -> tuple[list[_Key], bool]:
     """The keys in their order, and whether they are all."""
     rows: list[_Key] = []
     last, deadline = b"", time.monotonic() + SECONDS
     while True:
         words = ["get", "--from-key", "--keys-only", f"--limit={PAGE}", *more, "--", os.fsdecode(last)]
-        page = client.ctl_json(binaries, list(flags), words, seconds=PAGE_SECONDS).get("kvs") or []
+        page = client.ctl_json(binaries, list(flags), words, seconds=PAGE_SECONDS, login=login).get("kvs") or []
         found = [(int(kv["create_revision"]), int(kv["mod_revision"]), base64.b64decode(kv["key"])) for kv in page]
         rows += [row for row in found if row[2] != last]  # a page begins with the key that the one before ended with
         if len(page) < PAGE:

@@ -12,11 +12,11 @@ import secrets
 from collections.abc import Callable, Iterator, Sequence
 
 from requorum.errors import RequorumError
-from requorum.etcd import client
 from requorum.etcd.binaries import Binaries
 from requorum.hosts import programs
 from requorum.hosts.connection import Connection
 from requorum.survey import disks, served
+from requorum.survey.endpoint import Endpoint
 from requorum.survey.evidence import (
     NOT_COMPARED,
     Comparison,
@@ -142,5 +142,5 @@ def _served(
 ) -> tuple[bytes, bool]:
     if not isinstance(asked.config, MemberConfig) or not isinstance(asked.tools, Binaries):
         raise RequorumError(f"{asked.name} cannot be asked")
-    flags = client.client_flags(asked.config.endpoint, asked.config.ca, asked.config.cert, asked.config.key)
-    return connection_of(asked).call(served.remnants, asked.tools, flags, revision, key)
+    endpoint = Endpoint(host=connection_of(asked), tools=asked.tools, config=asked.config)
+    return endpoint.call(served.remnants, revision, key)

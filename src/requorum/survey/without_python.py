@@ -23,7 +23,7 @@ from requorum.etcdfiles import datadir, ownfiles
 from requorum.etcdfiles.bolt import bbolt
 from requorum.etcdfiles.datadir import Layout
 from requorum.etcdfiles.faults import EtcdFileError
-from requorum.etcdfiles.mvcc import dbfile
+from requorum.etcdfiles.mvcc import dbfile, users
 from requorum.etcdfiles.replay import simulate
 from requorum.etcdfiles.wal import waldir
 from requorum.hosts import files, programs, shell, trees
@@ -188,6 +188,24 @@ def _db(host: Shell, path: str, here: Path, *, in_full: bool) -> DbEvidence | Un
     return _checked(host, db) if in_full else db
 
 
+def read_user(host: Shell, path: str, name: str) -> users.User | None:
+    """Read a user as :func:`requorum.etcdfiles.mvcc.users.read_user` does, fetching only the pages that lead to it."""
+    with tempfile.TemporaryDirectory(prefix="requorum-read-") as work:
+        copy = Path(work, "db")
+        if isinstance(db := _db(host, path, copy, in_full=False), Unknown):
+            raise EtcdFileError(path, db.unknown, "failed")
+        with bbolt.Bolt(str(copy)) as bolt:
+            page = bolt.meta.page_size
+        for _ in range(PAGES):
+            try:
+                return users.read_user(str(copy), name)
+            except EtcdFileError as err:
+                if not isinstance(err.__cause__, bbolt.BadPage):
+                    break
+                _fetch(host, path, copy, err.__cause__.pgid * page, TOGETHER * page)
+    raise EtcdFileError(path, "its users cannot be read", "failed")
+
+
 def _overtaken(host: Shell, path: str, here: Path, facts: dbfile.DbFacts) -> bool:
     """Return whether etcd may have reused pages while they were fetched, by the rule of :func:`dbfile.read_facts`."""
     metas = here.with_name("metas")
@@ -321,6 +339,7 @@ def register() -> None:
         places.read_place: read_place,
         disks.read_snapshot: read_snapshot,
         dbfile.read_facts: _facts,
+        users.read_user: read_user,
         logs.entries: entries,
         disks.sums: sums,
     }

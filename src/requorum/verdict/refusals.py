@@ -3,30 +3,12 @@
 from collections.abc import Sequence
 
 from requorum.survey.evidence import (
-    DbEvidence,
     MemberEvidence,
     Survey,
 )
 from requorum.verdict import around, hazards, values, versions
 from requorum.verdict.codes import Refusal
 from requorum.verdict.membership import Electorate
-
-
-def _auth_enabled(cluster: Electorate) -> str:
-    """Why nothing may be rebuilt or started by requorum, whatever the sources."""
-    with_users = [
-        member.name
-        for member in cluster.counted
-        if isinstance(member.db, DbEvidence)
-        and member.db.auth_enabled
-        and member.name not in cluster.claims.contradicted
-    ]
-    if with_users:
-        return (
-            f"users and roles are in force in this etcd ({', '.join(with_users)}): requorum cannot prove a recovery "
-            f"without a root password, and does not ask for one"
-        )
-    return ""
 
 
 def refusals(survey: Survey, cluster: Electorate, kind: str) -> tuple[Refusal, Refusal]:
@@ -36,12 +18,6 @@ def refusals(survey: Survey, cluster: Electorate, kind: str) -> tuple[Refusal, R
     told = [member for member in cluster.counted if member.name not in cluster.claims.contradicted]
     rebuild = _wrong_version(survey, told, as_is=False)
     programs = _wrong_version(survey, told, as_is=True) if kind == values.START_AS_IS else rebuild
-    if with_users := _auth_enabled(cluster):
-        names = ", ".join(member.name for member in cluster.counted)
-        hint = "requorum rebuild DIR -o FILE makes a snapshot of a data dir, which etcdutl snapshot restore takes on each host"
-        if kind == values.START_AS_IS:
-            hint = f"nothing has to be rebuilt: start the etcd of {names} yourself, all at once"
-        return Refusal(code="auth-enabled", text=with_users, hint=hint), rebuild
     if always := around.refusal(survey):
         refusal = Refusal(code="open-files-displaced", text=always)
         return refusal, refusal

@@ -27,7 +27,7 @@ from pathlib import Path
 from typing import TypedDict
 
 from requorum.errors import RequorumError
-from requorum.etcd import client, metrics, output
+from requorum.etcd import client, output
 from requorum.etcd.binaries import Binaries
 from requorum.etcdfiles import messages
 from requorum.etcdfiles.bolt import bbolt
@@ -38,7 +38,7 @@ from requorum.etcdfiles.mvcc.digests import Digests, digests_of
 from requorum.etcdfiles.protowire import WireError
 from requorum.etcdfiles.replay import requests
 from requorum.etcdfiles.wal import waldir, writing
-from requorum.hosts import files, net, programs
+from requorum.hosts import files, programs
 from requorum.hosts.bounds import seconds_for, within
 
 START_SECONDS = 120.0
@@ -344,14 +344,22 @@ def _wait_applied(last: int, binaries: Binaries, bench: Path, sockets: str) -> N
             answer = f"entry {status.get('raftAppliedIndex', 0)} of {last} is applied"
         except programs.ProgramError as err:
             answer = err
-            told = metrics.read(net.metrics(f"unix://{sockets}/{CLIENT}", "", "", ""))  # where users are in force
-            if told is not None and told.applied >= last and told.has_leader:
+            if output.denial(err.detail) and _serves_reads(binaries, sockets):
                 return
         except (KeyError, IndexError, TypeError, ValueError) as err:
             answer = f"an answer that cannot be read: {err!r}"
         _fail_if_fatal(bench)
         time.sleep(0.03)
     raise RequorumError(f"the throwaway etcd did not get ready within {START_SECONDS:.0f} s: {answer}")
+
+
+def _serves_reads(binaries: Binaries, sockets: str) -> bool:
+    """Return whether a linearizable read ends. etcd applies every committed entry first, even if it then denies the read."""
+    try:
+        client.ctl(binaries, [f"--endpoints=unix://{CLIENT}"], ["get", "health"], seconds=5, cwd=sockets)
+    except programs.ProgramError as err:
+        return bool(output.denial(err.detail))
+    return True
 
 
 def _fail_if_fatal(bench: Path) -> None:

@@ -15,9 +15,15 @@ class Field:
     kw_only = False
 
     def __init__(
-        self, *, default: Any = _MISSING, default_factory: Callable[[], Any] | None = None, compare: bool = True
+        self,
+        *,
+        default: Any = _MISSING,
+        default_factory: Callable[[], Any] | None = None,
+        compare: bool = True,
+        repr: bool = True,  # noqa: A002 - the name in the standard library
     ) -> None:
         self.default, self.default_factory, self.compare = default, default_factory, compare
+        self.repr = repr
 
 
 field = Field
@@ -78,7 +84,9 @@ def _values(instance: Any) -> tuple[Any, ...]:
 
 
 def _repr(instance: Any) -> str:
-    shown = ", ".join(f"{name}={getattr(instance, name)!r}" for name in instance.__dataclass_fields__)
+    shown = ", ".join(
+        f"{name}={getattr(instance, name)!r}" for name, spec in instance.__dataclass_fields__.items() if spec.repr
+    )
     return f"{type(instance).__qualname__}({shown})"
 
 

@@ -4,22 +4,17 @@ A leader that still takes a follower for connected tries for 15 s to hand over t
 missed them all.
 """
 
-import contextlib
-import re
-
 from requorum.deployments import kinds
-from requorum.errors import RequorumError
-from requorum.hosts import net
 from requorum.hosts.everywhere import at_once
 from requorum.procedures.values import Plan, PlanMember
-from requorum.proof import prove
+from requorum.reasons import Reason, add_warnings
 from requorum.run import power
 from requorum.run.context import Context
 from requorum.run.steptype import StepType
+from requorum.survey import health
+from requorum.survey.evidence import Unknown
 
 ALONE_SECONDS = 2.0
-_LEADS = re.compile(r"^etcd_server_is_leader 1$", re.MULTILINE)
-_PEER = re.compile(r"^etcd_network_active_peers\{.*\} [1-9]", re.MULTILINE)
 
 
 def by_hand(plan: Plan, _: None) -> tuple[str, ...]:
@@ -37,28 +32,33 @@ def by_hand(plan: Plan, _: None) -> tuple[str, ...]:
 def do(context: Context, _: None) -> power.Outcome:
     """Returns the members in the order in which they were stopped."""
 
-    def measures(member: PlanMember, line: re.Pattern[str]) -> bool:
-        config = member.config
-        return bool(
-            line.search(context.host(member).call(net.metrics, config.endpoint, config.ca, config.cert, config.key))
-        )
-
     def stop(member: PlanMember) -> None:
         power.stop_member(context.host(member), context.plan, member)
 
-    def is_leader(member: PlanMember) -> bool:
-        with contextlib.suppress(RequorumError):
-            if context.host(member).bare and power.runs(context, member):
-                return prove.row_of(context.asked_of(member)).leader
-        return measures(member, _LEADS)
+    def is_leader(member: PlanMember) -> bool | Unknown:
+        if not power.runs(context, member):
+            return False
+        return health.is_leader(context.host(member), member.config, lambda: context.asked_of(member).tools)
 
-    leads = at_once(is_leader, context.members)
-    leaders = [member for member, leading in zip(context.members, leads, strict=True) if leading]
-    followers = [member for member in context.members if member not in leaders]
+    def is_alone(member: PlanMember) -> bool:
+        measured = health.measure(context.host(member), member.config)
+        return not isinstance(measured, Unknown) and not measured.has_peers  # without metrics, wait the full time
+
+    roles = [*zip(context.members, at_once(is_leader, context.members), strict=True)]
+    leaders = [member for member, role in roles if role is True]
+    unknown = [(member, role) for member, role in roles if isinstance(role, Unknown) and not leaders]
+    last = leaders or [member for member, _ in unknown]
+    followers = [member for member in context.members if member not in last]
     at_once(stop, followers)
-    power.until(context, lambda: not any(measures(member, _PEER) for member in leaders), ALONE_SECONDS, bool)
-    at_once(stop, leaders)
-    return power.Outcome(done=tuple(member.name for member in (*followers, *leaders)))
+    if followers:
+        power.until(context, lambda: all(map(is_alone, last)), ALONE_SECONDS, bool)
+    at_once(stop, last)
+    outcome = power.Outcome(done=tuple(member.name for member in (*followers, *last)))
+    if len(unknown) < 2:
+        return outcome
+    reasons = "; ".join(f"{member.name}: {role.unknown}" for member, role in unknown)
+    text = f"the leader could not be identified, so it may not have been stopped last: {reasons}"
+    return add_warnings(outcome, Reason(code="leader-unknown", text=text))
 
 
 STEP = StepType(

@@ -1,0 +1,68 @@
+"""The options that supply etcd credentials."""
+
+from __future__ import annotations
+
+import functools
+import sys
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+import click
+
+if TYPE_CHECKING:
+    from requorum.operations.credentials import EtcdAuth
+
+ASK = "--ask-etcd-pass"
+NAMES = ("--etcd-user", "--etcd-password-file", "--etcd-cert", "--etcd-key", ASK)
+OPTIONS = (
+    click.option(
+        "--etcd-user",
+        default="",
+        metavar="NAME",
+        envvar="REQUORUM_ETCD_USER",
+        help="The etcd user, if authentication is enabled (default: ETCDCTL_USER, then root).",
+    ),
+    click.option(
+        "--etcd-password-file",
+        type=click.Path(path_type=Path),
+        metavar="FILE",
+        envvar="REQUORUM_ETCD_PASSWORD_FILE",
+        help="A file with the etcd user's password.",
+    ),
+    click.option(ASK, is_flag=True, help="Ask for the etcd user's password."),
+    click.option(
+        "--etcd-cert",
+        default="",
+        metavar="FILE",
+        envvar="REQUORUM_ETCD_CERT",
+        help="The client certificate of an etcd user with the root role, here or on every host.",
+    ),
+    click.option("--etcd-key", default="", metavar="FILE", envvar="REQUORUM_ETCD_KEY", help="The key of --etcd-cert."),
+)
+
+
+def take(values: dict[str, Any]) -> EtcdAuth:
+    """Remove these options from a command's arguments, and return them as one value. Raises UsageError."""
+    from requorum.operations.credentials import EtcdAuth
+
+    ask = values.pop("ask_etcd_pass")
+    return EtcdAuth(
+        user=values.pop("etcd_user"),
+        password_file=values.pop("etcd_password_file"),
+        cert=values.pop("etcd_cert"),
+        key=values.pop("etcd_key"),
+        ask=ask,
+        prompt=_prompt if sys.stdin.isatty() and (ask or sys.stderr.isatty()) else None,
+    )
+
+
+def again(auth: EtcdAuth) -> list[str]:
+    """Return the options that supply the same credentials to another command."""
+    values = (auth.user, auth.password_file, auth.cert, auth.key)
+    words = [word for name, value in zip(NAMES, values, strict=False) if value for word in (name, str(value))]
+    return [*words, ASK] if auth.ask else words
+
+
+@functools.cache  # a command may open its hosts several times
+def _prompt(user: str) -> str:
+    return str(click.prompt(f"Password of the etcd user {user}", hide_input=True, err=True))

@@ -1,0 +1,41 @@
+"""Read one user from a db's ``authUsers`` bucket (``User`` in etcd's authpb/auth.proto)."""
+
+from dataclasses import dataclass, field
+from typing import Optional
+
+from requorum.etcdfiles import protowire
+from requorum.etcdfiles.bolt import bbolt
+from requorum.etcdfiles.faults import EtcdFileError
+from requorum.etcdfiles.messages import as_bytes
+
+_PASSWORD, _ROLES = 2, 3
+
+
+@dataclass(frozen=True)
+class User:
+    """An etcd user. ``password_hash`` is a bcrypt hash, or empty; it must not be stored or shown."""
+
+    has_root_role: bool
+    password_hash: bytes = field(default=b"", repr=False)
+
+
+def read_user(path: str, name: str) -> Optional[User]:
+    """Return a user, or None if the db has no such user. Raises EtcdFileError, whose cause is the BadPage if there is one."""
+    try:
+        with bbolt.Bolt(path) as bolt:
+            bucket = bolt.bucket(b"authUsers")
+            item = bolt.get(bucket, name.encode(errors="replace")) if bucket is not None else None
+            return decode(bytes(item.value)) if item is not None else None
+    except (bbolt.BadPage, protowire.WireError) as err:
+        raise EtcdFileError(path, f"its users cannot be read: {err}", "failed") from err
+
+
+def decode(record: bytes) -> User:
+    """Decode a user's record; raises WireError."""
+    password_hash, roles = b"", []
+    for number, _, value in protowire.fields(record):
+        if number == _PASSWORD:
+            password_hash = as_bytes(value)
+        elif number == _ROLES:
+            roles.append(as_bytes(value))
+    return User(b"root" in roles, password_hash)

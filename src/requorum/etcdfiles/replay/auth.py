@@ -1,0 +1,24 @@
+"""Find the WAL entries that change who may log in. The numbers are fields of InternalRaftRequest (raft_internal.proto)."""
+
+import contextlib
+from typing import Sequence, Tuple
+
+from requorum.etcdfiles import messages, protowire
+from requorum.etcdfiles.messages import Entry
+
+_ENABLE = 1000
+_CHANGES = frozenset((_ENABLE, 1011, 1100, 1101, 1103, 1104, 1105, 1201))
+"""Enable, disable, add or delete a user, change a password, grant or revoke a role, delete a role."""
+
+
+def last_changes(entries: Sequence[Entry]) -> Tuple[int, int]:
+    """Return the last index that enables authentication, and that of any change; 0 for none. etcd may have denied either."""
+    enabled = changed = 0
+    for entry in entries:
+        with contextlib.suppress(protowire.WireError):
+            for number, _, _ in protowire.fields(entry.data if entry.type == messages.ENTRY_NORMAL else b""):
+                if number in _CHANGES:
+                    changed = max(changed, entry.index)
+                if number == _ENABLE:
+                    enabled = max(enabled, entry.index)
+    return enabled, changed

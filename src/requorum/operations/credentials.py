@@ -1,0 +1,137 @@
+"""Read the operator's etcd credentials from options, files, etcdctl's environment variables or a prompt."""
+
+import codecs
+import functools
+import os
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass, field
+from pathlib import Path
+
+from requorum.errors import UsageError
+from requorum.hosts.credentials import Credentials
+
+MAX_PASSWORD_BYTES = 4096
+MAX_PEM_BYTES = 32 << 10
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class EtcdAuth:
+    """Where the credentials come from. A password or certificate given here overrides etcdctl's variables.
+
+    ``user`` defaults to the name in ``ETCDCTL_USER``, then to root. ``cert`` and ``key`` are read on this machine if they are
+    here, and else on each member's host. ``prompt`` returns the password of the user that it is given. It is called if ``ask`` is
+    set, or if a user is named without a password.
+    """
+
+    user: str = ""
+    password: str = field(default="", repr=False)
+    password_file: Path | None = None
+    cert: str = ""
+    key: str = ""
+    ask: bool = False
+    prompt: Callable[[str], str] | None = None
+
+    def __post_init__(self) -> None:
+        _check_options(self)
+
+
+def resolve(auth: EtcdAuth, environ: Mapping[str, str]) -> Credentials | None:
+    """Return the credentials, or None if there are none. Raises UsageError, whose text never includes a secret."""
+    if auth.cert:
+        return _certificate(auth.cert, auth.key, optional=False)
+    env_user, env_password = environ.get("ETCDCTL_USER", ""), environ.get("ETCDCTL_PASSWORD", "")
+    # With ETCDCTL_PASSWORD set, etcdctl takes all of NAME:PASSWORD for the name. Messages would then show a password.
+    env_user, _, inline_password = env_user.partition(":")
+    user = auth.user or env_user or "root"
+    password = read_password(auth.password_file) if auth.password_file else auth.password
+    if not password and not auth.ask and env_user in ("", user):
+        password = env_password or inline_password
+    if not password and auth.prompt and (auth.ask or auth.user or env_user):
+        password = auth.prompt(user)
+    if "\0" in password or len(os.fsencode(password)) > MAX_PASSWORD_BYTES:
+        raise UsageError(f"the etcd password has a NUL character, or is longer than {MAX_PASSWORD_BYTES} bytes")
+    if password:
+        return Credentials(user=user, password=password)
+    if auth.user or auth.ask:
+        raise UsageError(
+            f"no password for the etcd user {user}", hint="use --etcd-password-file FILE, or set ETCDCTL_PASSWORD"
+        )
+    cert, key = environ.get("ETCDCTL_CERT"), environ.get("ETCDCTL_KEY")
+    return _certificate(cert, key, optional=True) if cert and key else None
+
+
+def _check_options(auth: EtcdAuth) -> None:
+    if ":" in auth.user or not auth.user.isprintable():
+        raise UsageError(
+            "--etcd-user takes only a name: other users of this machine can read a command line",
+            hint="supply the password with --etcd-password-file FILE or --ask-etcd-pass",
+        )
+    if bool(auth.cert) != bool(auth.key):
+        raise UsageError("--etcd-cert and --etcd-key must be used together")
+    if sum(map(bool, (auth.password, auth.password_file, auth.ask, auth.cert))) > 1:
+        raise UsageError("use only one of --etcd-password-file, --ask-etcd-pass and --etcd-cert")
+    if auth.cert and auth.user:
+        raise UsageError("--etcd-user cannot be used with --etcd-cert: the certificate's common name is the user")
+
+
+def read_password(path: Path) -> str:
+    """Return the one line of a password file. A byte order mark and line ends are dropped; spaces are kept."""
+    raw = _read(path, MAX_PASSWORD_BYTES)
+    try:
+        text = raw.decode("utf-16" if raw.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)) else "utf-8-sig")
+    except UnicodeDecodeError:
+        raise UsageError(f"{path}: the password file is not UTF-8 text") from None
+    password = text.rstrip("\r\n")
+    if not password or any(character in password for character in "\r\n\0"):
+        raise UsageError(f"{path}: a password file must hold the password as its only line")
+    return password
+
+
+def _read(path: Path, limit: int) -> bytes:
+    try:
+        raw = _read_start(path, limit + 1) if path.is_file() else _read_pipe(path, limit + 1)
+    except OSError as err:
+        raise UsageError(f"{path}: {err.strerror}") from err
+    if len(raw) > limit:
+        raise UsageError(f"{path}: the file exceeds the limit of {limit} bytes")
+    return raw
+
+
+def _read_start(path: Path, size: int) -> bytes:
+    with path.open("rb") as file:
+        return file.read(size)
+
+
+_read_pipe = functools.cache(_read_start)
+"""A pipe can be read only once, and a command may open its hosts several times."""
+
+
+def _certificate(cert: str, key: str, *, optional: bool) -> Credentials:
+    if os.path.isabs(cert) and os.path.isabs(key) and not os.access(key, os.R_OK):
+        return Credentials(cert=cert, key=key, optional=optional)
+    try:
+        pem = _key_pair(Path(cert), Path(key))
+    except UsageError:
+        if not optional:
+            raise
+        pem = ""  # etcdctl reports the fault if the certificate is ever needed
+    return Credentials(cert=os.path.abspath(cert), key=os.path.abspath(key), pem=pem, optional=optional)
+
+
+def _key_pair(cert: Path, key: Path) -> str:
+    """Return a certificate chain and its key as one PEM text; raises UsageError unless they belong together."""
+    from cryptography import exceptions, x509  # slow to import
+    from cryptography.hazmat.primitives import serialization
+
+    chain, secret = _read(cert, MAX_PEM_BYTES), _read(key, MAX_PEM_BYTES)
+    try:
+        public = x509.load_pem_x509_certificate(chain).public_key()
+    except (ValueError, exceptions.UnsupportedAlgorithm):
+        raise UsageError(f"{cert}: not a PEM certificate") from None
+    try:
+        private = serialization.load_pem_private_key(secret, None)
+    except (ValueError, TypeError, exceptions.UnsupportedAlgorithm):
+        raise UsageError(f"{key}: not an unencrypted PEM private key") from None
+    if private.public_key() != public:
+        raise UsageError(f"{key} is not the key of {cert}")
+    return b"\n".join(dict.fromkeys((chain, secret))).decode("ascii", "ignore").replace("\0", "")

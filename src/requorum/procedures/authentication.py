@@ -1,0 +1,54 @@
+"""Decide from a survey whether a cluster has authentication enabled, and which db holds its users."""
+
+from dataclasses import dataclass
+
+from requorum.reasons import Reason
+from requorum.survey.evidence import DbEvidence, LiveEvidence, LogEvidence, Survey
+from requorum.verdict.values import Source
+
+RESTART_CLIENTS = Reason(
+    code="restart-clients",
+    text="authentication is enabled: once the restored cluster serves, restart every client that logs in with a password, "
+    "because requests with an old token can hang",
+)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class UserStore:
+    """The db whose users the cluster starts with. ``host`` is empty for this machine, and ``path`` if there is no db.
+
+    ``final``: no WAL entry after the db changes a user.
+    """
+
+    enabled: bool
+    host: str = ""
+    path: str = ""
+    final: bool = False
+
+
+def user_store(survey: Survey, source: Source | None = None) -> UserStore:
+    """Return the users of a rebuild from ``source``, or else those of the most up-to-date member."""
+    dbs = [
+        (holder.host, holder.db)
+        for holders in (survey.members, survey.snapshots if source else ())
+        for holder in holders
+        if isinstance(holder.db, DbEvidence) and holder.db.sound
+        if source is None or (holder.host, holder.db.path) == (source.host, source.db)
+    ]
+    host, db = max(dbs, key=lambda pair: pair[1].applied_index) if dbs else ("", None)
+    index = db.applied_index if db else 0
+    replays = source is None or source.to_index > source.from_index
+    logs = [member.log for member in survey.members if replays and isinstance(member.log, LogEvidence)]
+    # A merged WAL may reach further back than the entries that the survey has classified.
+    merged = source is not None and source.kind == "merged log"
+    enabled = (
+        (db is not None and db.auth_enabled)
+        or any(log.auth_enabled_at > index for log in logs)
+        or (merged and any(isinstance(other.db, DbEvidence) and other.db.auth_enabled for other in survey.members))
+        or (
+            source is None
+            and any(isinstance(other.live, LiveEvidence) and other.live.denied for other in survey.members)
+        )
+    )
+    final = db is not None and not merged and all(log.users_changed_at <= index for log in logs)
+    return UserStore(enabled=enabled, host=host, path=db.path if db else "", final=final)
