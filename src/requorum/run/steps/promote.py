@@ -4,8 +4,6 @@ import time
 from dataclasses import dataclass
 
 from requorum.errors import RequorumError, StoppedMidway
-from requorum.etcd import client
-from requorum.hosts import programs
 from requorum.procedures.values import Plan
 from requorum.run import membership
 from requorum.run.by_hand import ctl
@@ -15,6 +13,9 @@ from requorum.shellwords import (
     Line,
     line,
 )
+from requorum.survey import live
+from requorum.survey.endpoint import Denied
+from requorum.survey.evidence import LiveEvidence
 
 CATCH_UP_SECONDS = 3600.0
 
@@ -52,7 +53,7 @@ def do(context: Context, _: None) -> Promoted:
                 )
             membership.change(context, "member", "promote", f"{peer.id:x}")
             continue
-        except (membership.QuorumLost, StoppedMidway):
+        except (membership.QuorumLost, StoppedMidway, Denied):
             raise
         except RequorumError as err:
             reason = err.message
@@ -72,14 +73,10 @@ def _tell(context: Context) -> None:
     new = context.plan.replaced
     applied = []
     for member in (new, context.plan.speaker):
-        flags = client.client_flags(member.config.endpoint, member.config.ca, member.config.cert, member.config.key)
-        try:
-            answer = context.host(member).call(
-                client.ctl_json, context.tools(member), flags, ["endpoint", "status"], seconds=3
-            )
-            applied.append(int(answer[0]["Status"].get("raftAppliedIndex", 0)))
-        except (programs.ProgramError, KeyError, IndexError, TypeError, ValueError):
+        status = live.ask(context.host(member), member.config, context.tools(member))
+        if not isinstance(status, LiveEvidence):
             return
+        applied.append(status.applied_index)
     context.caught_up(new.name, *applied)
 
 

@@ -5,7 +5,7 @@ from dataclasses import replace
 from requorum.errors import RequorumError
 from requorum.procedures.make import seen_warning
 from requorum.procedures.values import Plan
-from requorum.proof import aftercare, prove
+from requorum.proof import aftercare, limited, prove
 from requorum.proof.prove import Proof
 from requorum.reasons import Reason, add_warnings, reasons_of
 from requorum.run import membership, room
@@ -17,6 +17,7 @@ from requorum.shellwords import (
     chain,
     line,
 )
+from requorum.survey.endpoint import Denied
 
 ALONE_SECONDS = 15.0
 """So long a member with another peer URL than the cluster knows may take to join by itself: it calls the others, and is heard."""
@@ -66,16 +67,21 @@ def do(context: Context, _: None) -> Proof:
     quiet = context.plan.kind != "replace member" and before is None
     try:
         proof = prove.prove(context.asked(), context.least_revision, context.dead, quiet=quiet, later=later)
+    except Denied as err:
+        if context.plan.kind == "replace member":
+            raise
+        proof = limited.verify(context.asked(), context.least_revision, err)
     except prove.Different as err:
         if context.plan.kind != "replace member":
             raise
         return prove.unequal(context.asked(), f"{err.message}; {DECIDE}")  # the new member votes: no run can mend that
     if before is not None:
         return before
-    if made := room.make(context, context.asked(), proof):
+    made = room.make(context, context.asked(), proof) if proof.hash else ()
+    if made:
         proof = prove.compare(context.asked(), context.least_revision, quiet=quiet, later=later)
     if context.plan.kind != "replace member":
-        proof = replace(proof, notes=aftercare.look(context.asked()[0]))
+        proof = replace(proof, notes=(*proof.notes, *aftercare.look(context.asked()[0])))
     proof = add_warnings(proof, *told, *made)
     plan = context.plan
     reached = proof.revision - plan.bump

@@ -13,6 +13,7 @@ from requorum.run.steptype import StepType
 from requorum.shellwords import (
     Line,
 )
+from requorum.survey.endpoint import Denied
 from requorum.survey.poweroff_values import PowerOff
 
 
@@ -35,11 +36,12 @@ def do(context: Context, _: None) -> Back:
     members, certificate = context.asked(), context.plan.power.certificate
     try:
         proof = prove.prove(members, context.least_revision, context.dead, quiet=False)
-    except prove.WantsUser as err:
-        return add_warnings(
-            Back(), Reason(code="members-not-compared", text=f"the members were not compared: {err.message}")
-        )
-    voter = next(member for member, row in zip(members, proof.rows, strict=True) if not row.learner)
+    except Denied as err:
+        cordoned = ", and no node was uncordoned" if context.plan.power.cordoned else ""
+        text = f"the members were not compared{cordoned}: {err.message}. Rerun `requorum startup` and {err.hint}"
+        return add_warnings(Back(), Reason(code="members-not-compared", text=text))
+    voters = {row.member for row in proof.rows if not row.learner}
+    voter = next(member for member in members if member.name in voters)
     same = certificate is not None and _as_certified(voter, proof, certificate)
     alarm = [Reason(code="alarm-active", text=proof.refuses_writes)] if proof.refuses_writes else []
     return with_warnings(Back(proof=proof, as_certified=same), (*reasons_of(proof), *alarm))

@@ -11,7 +11,6 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from requorum.errors import RequorumError
-from requorum.etcd import client
 from requorum.etcdfiles import datadir
 from requorum.hosts import files, programs
 from requorum.hosts.bounds import seconds_for
@@ -24,6 +23,7 @@ from requorum.shellwords import (
     Line,
     line,
 )
+from requorum.survey.endpoint import Denied
 
 BEGIN_SECONDS = 60.0
 NO_ROOM = ("no space left on device", "read-only file system", "disk quota exceeded")
@@ -70,12 +70,13 @@ def do(context: Context, _: None) -> Begun:
 
 
 def ended(context: Context, result: Callable[[], None]) -> str:
-    """Why there is no room for a snapshot of what was proven: the recovery does not hang on it. Empty where it was saved; raises
+    """Why space or access is lacking for a snapshot: the recovery does not hang on it. Empty where it was saved; raises
     RequorumError where anything else is wrong, or where it was to be saved before anything is changed."""
     try:
         result()
     except RequorumError as err:
-        if context.plan.kind == "replace member" or not any(words in err.message.lower() for words in NO_ROOM):
+        harmless = isinstance(err, Denied) or any(words in err.message.lower() for words in NO_ROOM)
+        if context.plan.kind == "replace member" or not harmless:
             raise
         return err.message
     return ""
@@ -93,12 +94,10 @@ def path_of(context: Context) -> Path:
 def save(context: Context, path: Path) -> None:
     """etcdctl writes ``PATH.part``, fsyncs it and renames it."""
     member = context.plan.speaker
-    host, config = context.host(member), member.config
-    flags = client.client_flags(config.endpoint, config.ca, config.cert, config.key)
-    argv = [context.asked_of(member).tools.etcdctl, *flags, "snapshot", "save", str(path)]
+    host = context.host(member)
     limit = seconds_for(host.call(files.size_of, datadir.layout_of(member.place.data_dir).db))
     try:
-        host.call(programs.run, argv, seconds=limit, env={"ETCDCTL_API": "3"})
+        context.asked_of(member).text(["snapshot", "save", str(path)], limit)
     except programs.ProgramError as err:
         raise RequorumError(f"{member.name}: a snapshot could not be saved: {err}") from err
 

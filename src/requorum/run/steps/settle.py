@@ -77,8 +77,9 @@ def do(context: Context, _: None) -> Settled:
 def _settle(context: Context, members: Sequence[Asked]) -> Settled:
     shut_out = _shut_out(context, members)
     at_once(lambda member: prove.wait_healthy(member, context.dead, prove.SETTLE_SECONDS), members)
-    _renew_leases(members)
-    quiet = power.until(context, lambda: _is_quiet(members), WRITER_SECONDS, bool)
+    answering = prove.without_closed_learners(members)
+    _renew_leases(answering)
+    quiet = power.until(context, lambda: _is_quiet(answering, context.plan), WRITER_SECONDS, bool)
     proof = prove.compare(members, as_newest=quiet)
     result = Settled(
         hash=proof.hash,
@@ -113,10 +114,13 @@ def _renew_leases(members: Sequence[Asked]) -> None:
             prove.tell(leader, "move-leader", follower.id)
 
 
-def _is_quiet(members: Sequence[Asked]) -> bool:
+def _is_quiet(members: Sequence[Asked], plan: Plan) -> bool:
     first = at_once(prove.row_of, members)
     time.sleep(QUIET_SECONDS)
-    return len({index for row in (*first, prove.row_of(members[0])) for index in (row.index, row.applied)}) == 1
+    rows = (*first, prove.row_of(members[0]))
+    if plan.auth_enabled:  # each of our own logins adds an entry
+        return len({row.revision for row in rows}) == 1
+    return len({index for row in rows for index in (row.index, row.applied)}) == 1
 
 
 STEP = StepType(
