@@ -21,6 +21,7 @@ SENT = (
     "hosts/bounds.py",
     "hosts/busy.py",
     "hosts/containers.py",
+    "hosts/credentials.py",
     "hosts/direct.py",
     "hosts/etcdargs.py",
     "hosts/files.py",

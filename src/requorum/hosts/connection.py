@@ -17,6 +17,7 @@ from requorum.errors import Unreachable
 from requorum.hosts import activity, bundle, busy, logins, openssh, system, trace
 from requorum.hosts.address import Address
 from requorum.hosts.channel import Channel
+from requorum.hosts.credentials import Credentials
 from requorum.hosts.everywhere import at_once
 from requorum.hosts.interpreters import Interpreters, read_greeting
 from requorum.hosts.rootshells import RootShells
@@ -41,6 +42,8 @@ class Connection(Protocol):
 
     name: str
     local: bool
+    credentials: Credentials | None
+    """For the etcd on this host, if it denies a request."""
 
     @property
     def bare(self) -> bool:
@@ -72,6 +75,7 @@ class Here:
     local = True
     bare = False
     why_bare = ""
+    credentials: Credentials | None = None
 
     def __init__(self, name: str = "localhost", tell: Tell = str) -> None:
         self.name = name
@@ -120,6 +124,7 @@ class OverSsh:
     """A machine over the operator's own ssh: an agent there answers calls; it is started when first needed."""
 
     local = False
+    credentials: Credentials | None = None
 
     def __init__(self, name: str, address: Address, control: Path, password: str = "", tell: Tell = str) -> None:
         self.name = name

@@ -18,6 +18,7 @@ from typing import Literal
 from requorum.errors import RequorumError
 from requorum.hosts import openssh, programs, trace
 from requorum.hosts.connection import Connection
+from requorum.hosts.credentials import without_password
 
 MAX_OUTPUT = 1 << 16
 """Only this many bytes from the end of a hook's output are kept."""
@@ -56,7 +57,7 @@ def run_here(
         stdin=subprocess.DEVNULL,
         stdout=subprocess.PIPE,
         stderr=subprocess.STDOUT,
-        env={**os.environ, **env},
+        env={**without_password(os.environ), **env},
         cwd=cwd,
         start_new_session=True,
         preexec_fn=programs.die_with_parent,

@@ -10,14 +10,15 @@ from requorum.operations import cron, ready, ups
 from requorum.operations import survey as surveys
 from requorum.operations.blockers import Blockers
 from requorum.operations.hosts import World
-from requorum.procedures import shutdown
+from requorum.procedures import authentication, shutdown
 from requorum.procedures.replace import serves
+from requorum.proof import access, renewal, trends
 from requorum.proof import check as checks
-from requorum.proof import renewal, trends
 from requorum.proof.check import Check
-from requorum.proof.prove import Asked, Different, Proof, WantsUser, compare
+from requorum.proof.prove import Asked, Different, Proof, compare
 from requorum.reports.survey import SurveyAndVerdict
 from requorum.survey import history
+from requorum.survey.endpoint import Denied
 from requorum.survey.evidence import (
     Binaries,
     Certificate,
@@ -76,8 +77,8 @@ def comparison(world: World, survey: Survey) -> tuple[Proof | None, str, Level, 
     learners = [one.live.member_id for one in survey.members if isinstance(one.live, LiveEvidence) and one.live.learner]
     try:
         return compare(asked, later=learners), "", "info", False
-    except WantsUser as err:
-        return None, err.message, "warning", False
+    except Denied as err:
+        return None, f"{err.message}; {err.hint}", "warning", False
     except RequorumError as err:
         return None, f"{err.message}; {err.hint}" if err.hint else err.message, "danger", isinstance(err, Different)
 
@@ -89,6 +90,12 @@ def serving(world: World, survey: Survey) -> list[Asked]:
         for member in survey.members
         if serves(member) and isinstance(member.tools, Binaries) and isinstance(member.config, MemberConfig)
     ]
+
+
+def require_root(world: World, survey: Survey) -> None:
+    """Raise Refused if authentication is enabled and the serving members deny root access."""
+    if authentication.user_store(survey).enabled:
+        access.require_root(serving(world, survey))
 
 
 def certificates_of(world: World, survey: Survey, *, etcd: bool = True) -> dict[str, list[Certificate]]:

@@ -4,7 +4,7 @@ import contextlib
 import os
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -20,6 +20,7 @@ from requorum.hosts.location import location
 from requorum.hosts.programs import PATH
 from requorum.inventory import find
 from requorum.inventory.inventory import Inventory
+from requorum.operations.credentials import EtcdAuth, resolve
 
 if TYPE_CHECKING:  # hosts are opened before the rest is loaded
     from requorum.procedures.values import Plan
@@ -37,7 +38,7 @@ class Where:
     are waited for, in seconds. ``password`` is asked for once, when the hosts are opened: sudo's on the hosts. ``user`` and
     ``key`` are ssh's where the inventory has none. ``cluster`` is another than the inventory's main one. ``accept`` is asked
     whether host keys that nobody has recorded are the right ones; nobody is asked where it is None. ``tell`` is given notes on
-    the way.
+    the way. ``etcd_auth`` supplies the credentials for an etcd with authentication enabled.
     """
 
     inventory_path: Path | None = None
@@ -51,6 +52,7 @@ class Where:
     password: Callable[[], str] = str
     accept: Callable[[str], bool] | None = None
     tell: Callable[[str], object] = str
+    etcd_auth: EtcdAuth = field(default_factory=EtcdAuth)
 
     @property
     def given(self) -> bool:
@@ -187,6 +189,9 @@ def _grouped(notes: Sequence[str]) -> dict[str, list[str]]:
 def connected(addresses: Mapping[str, Address], where: Where, powered_off: Sequence[str] = ()) -> Iterator[Connections]:
     """Connections to some hosts; those that do not answer yet are waited for, where that is wanted."""
     with Connections(dict(addresses), where.password(), where.tell) as connections:
+        credentials = resolve(where.etcd_auth, os.environ)
+        for name in addresses:
+            connections[name].credentials = credentials
         if where.accept is not None:
             hostkeys.record({name: each for name, each in addresses.items() if name not in powered_off}, where.accept)
         if where.wait:

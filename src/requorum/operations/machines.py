@@ -14,6 +14,7 @@ from requorum.hosts import machine, openssh, programs
 from requorum.hosts.address import Address
 from requorum.hosts.channel import Lost
 from requorum.hosts.connection import Connection, Connections
+from requorum.hosts.credentials import without_password
 from requorum.hosts.everywhere import at_once, in_time, process_limit
 from requorum.hosts.sweep import sweep
 from requorum.inventory.inventory import Host
@@ -173,7 +174,7 @@ def wake(command: str, hosts: Sequence[Host]) -> list[str]:
     def one(host: Host) -> str:
         argv = [word.replace("{host}", host.name).replace("{address}", host.address.host) for word in words]
         try:
-            programs.run(argv, seconds=WAKE_SECONDS, env=os.environ)
+            programs.run(argv, seconds=WAKE_SECONDS, env=without_password(os.environ))
         except programs.ProgramError as err:
             return f"{host.name} may not have been woken: {err}"
         return ""

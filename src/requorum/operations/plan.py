@@ -5,6 +5,7 @@ import os
 import secrets
 import shlex
 from collections.abc import Sequence
+from dataclasses import replace
 from pathlib import Path
 
 import msgspec
@@ -17,6 +18,7 @@ from requorum.operations import survey as surveys
 from requorum.operations.hosts import World
 from requorum.procedures import make, names
 from requorum.procedures.values import Plan
+from requorum.proof import access
 from requorum.reports.plan import Planned
 from requorum.reports.survey import SurveyAndVerdict
 from requorum.run import hook_origin, runbook, space, trial
@@ -46,7 +48,8 @@ def plan_recovery(
     survey = surveys.survey_hosts(world, snapshots, powered_off, in_full=True)
     out = _members_named(survey, without)
     judged = surveys.judged(look_again.only_reading(survey, out), seen_revision)
-    return from_verdict(world, judged, powered_off=powered_off, without=out, source=source)
+    planned = from_verdict(world, judged, powered_off=powered_off, without=out, source=source)
+    return replace(planned, plan=access.gate_recovery(planned.plan, planned.survey, world.connections))
 
 
 def from_verdict(

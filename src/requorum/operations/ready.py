@@ -24,7 +24,7 @@ from requorum.operations import survey as surveys
 from requorum.operations.hosts import World
 from requorum.procedures import make, outage
 from requorum.procedures.values import PlanMember
-from requorum.proof import check, readiness
+from requorum.proof import access, check, readiness
 from requorum.proof.readiness import Tried
 from requorum.reports.ready import Ready, ReadyHost
 from requorum.run import fallback, space, trial
@@ -62,6 +62,8 @@ def check_ready(world: World, *, powered_off: Sequence[str] = ()) -> Ready:
         if fault
     ]
     findings += _room_here(survey)
+    if problem := access.check_on_disk(survey, world.connections):
+        findings.append(readiness.of_credentials(problem))
     findings += readiness.holes(survey, verdict, plans.with_members(world, survey, powered_off))
     findings, accepted = check.without_accepted(findings, world.inventory.accepted)
     whole = bool(members) and len(members) == len(survey.members) and not verdict.unsurveyed

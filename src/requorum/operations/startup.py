@@ -21,6 +21,7 @@ from requorum.operations.operator import Operator
 from requorum.procedures import gates, shutdown
 from requorum.procedures import startup as procedure
 from requorum.procedures.values import Plan, Power
+from requorum.proof import access
 from requorum.reasons import Reason, merged, reasons_of, texts, with_warnings
 from requorum.reports.plan import Planned
 from requorum.reports.power import Startup
@@ -192,6 +193,8 @@ def _start(
     looks: int = 3,
 ) -> Startup:
     survey, judged, decision = found.survey, found.judged, found.decision
+    if problem := access.check_on_disk(survey, world.connections):
+        tell(f"warning: {problem.text}")  # no refusal: an outdated password must not keep the cluster down after a boot
     if decision.way == "recover":
         tell(decision.why)
         try:

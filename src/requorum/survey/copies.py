@@ -91,6 +91,7 @@ class Mirror:
     def __init__(self, host: Connection, root: Path, tell: Tell) -> None:
         self.name = host.name
         self.host = host
+        self.credentials = host.credentials
         self._root = root
         self._tell = tell
         self._files: dict[Path, tuple[_Stamp, IO[bytes]]] = {}

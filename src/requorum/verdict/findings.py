@@ -10,6 +10,7 @@ from requorum.survey.evidence import (
     SHORT,
     DbEvidence,
     Fault,
+    LiveEvidence,
     LogEvidence,
     MemberEvidence,
     Place,
@@ -142,6 +143,11 @@ def member_findings(survey: Survey, cluster: Electorate) -> list[Finding]:
             f"cluster is back"
         )
         out.append(Finding(code="known-etcd-bugs", level="warning", subject="cluster", text=text, name="known-faults"))
+    answers = [member.live for member in survey.members if isinstance(member.live, LiveEvidence)]
+    if denied := next((answer.denied for answer in answers if answer.denied), ""):
+        out.append(
+            Finding(code="auth-enabled", level="info", subject="cluster", text=f"no hashes were compared: {denied}")
+        )
     for member in survey.members:
         out += certificate_findings(member, clocks.suspected_error(survey, member.host))
         supervised = not isinstance(member.deployment, Unknown)  # a copied data dir is only read
