@@ -5,7 +5,7 @@ from collections.abc import Iterable
 from pathlib import Path
 
 from lab.programs import LabError, run
-from lab.rootfs import BUILD_SECONDS
+from lab.rootfs import BUILD_SECONDS, kept, workplace
 
 
 def install(prefix: Path, packages: Iterable[str], *options: str) -> None:
@@ -17,3 +17,15 @@ def install(prefix: Path, packages: Iterable[str], *options: str) -> None:
         )
     flags = ("--yes", "--quiet", "--always-copy", "--override-channels", "--channel", "conda-forge")
     run(["micromamba", "create", *flags, "--prefix", prefix, *options, *packages], seconds=BUILD_SECONDS)
+
+
+def python(version: str) -> Path:
+    """Return the interpreter of a minor version such as 3.13, and download it first if needed."""
+    package = f"python={version}"
+
+    def download(folder: Path) -> None:
+        with workplace(folder) as work:
+            install(work / "prefix", [package], "--relocate-prefix", str(folder))
+            (work / "prefix").rename(folder)
+
+    return kept(f"python{version.replace('.', '')}", (package,), download) / f"bin/python{version}"

@@ -221,7 +221,7 @@ def test_a_port_that_was_changed_since_the_start(requorum: Requorum, live: Clust
 
 
 def test_users_are_in_force(requorum: Requorum, live: Cluster) -> None:
-    """Who asks without a password is told little: enough to see that it serves. Once it is down, what to type is said."""
+    """Who asks without a password is told little: enough to see that it serves."""
     live.call("/v3/auth/user/add", name="root", password="secret")
     live.call("/v3/auth/role/add", name="root")
     live.call("/v3/auth/user/grant", user="root", role="root")
@@ -231,8 +231,6 @@ def test_users_are_in_force(requorum: Requorum, live: Cluster) -> None:
     assert "members-not-compared" in codes
     assert "quorum-lost" not in codes
     live.kill()
-    ended = requorum.fails("auth-enabled", "recover", "-i", live.inventory, *live.yes)
-    assert "start the etcd of m1 yourself" in ended.hint
     built = live.root / "built.db"
     requorum("rebuild", live.data, "-o", built, "--etcd-dir", live.etcd_dir, code=0)
     assert built.exists()

@@ -218,16 +218,10 @@ def with_users(request: pytest.FixtureRequest, one: Cluster) -> Cluster:
 @pytest.mark.etcd
 @pytest.mark.slow
 def test_users_and_roles(requorum: Requorum, with_users: Cluster, tmp_path: Path) -> None:
-    """With authentication in force nothing could be proven: refused before anything is begun, and said why. A snapshot is made
-    all the same, with the users in it, for who restores it by hand."""
+    """The plan says that credentials are missing, and a snapshot that is built keeps authentication enabled."""
     before = with_users.disks(), with_users.configs()
-    assert requorum.json("survey", with_users.data)["verdict"]["refusal_code"] == "auth-enabled"
+    assert "credentials-unconfirmed" in warning_codes(requorum.json("plan", "-i", with_users.inventory))
     out = tmp_path / "out.db"
-    for words in (
-        ("plan", "-i", with_users.inventory),
-        ("recover", "-i", with_users.inventory, *with_users.yes),
-    ):
-        requorum.fails("auth-enabled", *words)
     requorum("rebuild", with_users.data, "-o", out, "--etcd-dir", with_users.etcd_dir, code=0)
     assert dbfile.read_facts(str(out)).auth_enabled
     assert before == (with_users.disks(), with_users.configs())

@@ -187,7 +187,6 @@ CASES = [
     ("known-etcd-bugs", beside(sound(1), etcd_version="3.5.1")),
     ("minor-upgrade", m1(tools=replace(TOOLS, version="3.6.1"))),
     ("refusal:version-mismatch", m1(tools=replace(TOOLS, version="3.4.1"))),
-    ("refusal:auth-enabled", survey(*(member(n, db(90, auth=True), log(n, 100)) for n in THREE))),
     ("certificate-unreadable", certificate(fault="not PEM")),
     ("certificate-expired", certificate(not_after=99.0 * DAY)),
     ("certificate-not-yet-valid", certificate(not_before=101.0 * DAY, not_after=400.0 * DAY)),
@@ -397,6 +396,7 @@ CASES = [
     ("false-quorum rule:disk-may-be-ahead-of-live", live_with(member(3, db(300, faults=1), GONE))),
     ("false-quorum rule:snapshot-ahead-of-live", live_with(serving(3), snapshots=(saved(350),))),
     ("false-quorum rule:seen-revision-ahead-of-live", live_with(serving(3), seen_revision=101)),
+    ("auth-enabled", live_with(serving(3, denied="no credentials"))),
     ("live-data-differs rule:live-data-differs", live_with(serving(3, revision=50))),
     ("live-data-differs rule:live-db-contradicts-wal", live_with(changed(serving(3), db={"footing": REFUTED}))),
     (
@@ -458,5 +458,8 @@ def test_every_code_of_the_verdict_has_a_case():
     source = "".join(path.read_text() for path in package.glob("*.py") if path.stem not in ("codes", "refusals"))
     used = {kind + code for kind, (_, table) in TABLES.items() for code in table if kind or f'"{code}"' in source}
     tested = {code for expected, _ in CASES for code in expected.split()}
-    assert used - tested == {"doubt:cross-check-disagrees"}
+    assert used - tested == {
+        "doubt:cross-check-disagrees",
+        "refusal:auth-enabled",
+    }  # only stored reports have the second
     assert tested - used <= {f"rule:{rule.code}" for rule in RULES}

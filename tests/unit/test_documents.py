@@ -65,6 +65,7 @@ def test_every_operation_is_a_module_and_every_command_is_told_how_to_be_added()
         "docs/howto-kubeadm",
         "docs/howto-prepare",
         "docs/howto-shutdown",
+        "docs/howto-authentication",
         "docs/howto-hooks",
     ],
 )

@@ -329,9 +329,8 @@ class TestRefusals:
             plan_of(survey(sound(1), foreign))
 
     def test_users(self) -> None:
-        """A refusal of the verdict is one of the plan."""
-        with refuses("auth-enabled"):
-            plan_of(survey(*(member(n, db(90, auth=True), log(n, 100)) for n in (1, 2, 3))))
+        """A plan records that authentication is enabled."""
+        assert plan_of(survey(*(member(n, db(90, auth=True), log(n, 100)) for n in (1, 2, 3)))).auth_enabled
 
     @pytest.mark.parametrize(
         "those", [survey(sound(1), sound(2)), survey(holed(1), holed(2))], ids=["start", "rebuild"]

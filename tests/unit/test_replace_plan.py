@@ -74,7 +74,7 @@ def test_snapshot_and_confirmation_precede_any_change(third):
     [
         ((stopped(1), stopped(2), stopped(3)), "members-unknown"),
         ((serving(1, ()), serving(2, ()), damaged(3)), "members-unknown"),
-        ((serving(1, (), db=db(90, auth=True)), serving(2, ()), damaged(3)), "auth-enabled"),
+        ((serving(1, (), db=db(90, auth=True)), serving(2, ()), damaged(3)), "members-unknown"),
         ((serving(1), stopped(2), damaged(3)), "no-quorum"),
         ((serving(1), stopped(2), serving(3)), "member-healthy"),
         ((serving(1), stopped(2), serving(3, log=damaged(3).log)), "quorum-at-risk"),

@@ -68,7 +68,7 @@ def plan_for(surveyed, **options):
         pytest.param(recorded(RECORD, *TWO, damaged(3)), "refuse", id="damaged since"),
         pytest.param(recorded(RECORD, *TWO, stopped(3, db=GONE, log=GONE, tail=GONE)), "refuse", id="wiped"),
         pytest.param(recorded(RECORD, stopped(1)), "refuse", id="minority"),
-        pytest.param(recorded(record_of(*UNEVEN_AUTH), *UNEVEN_AUTH), "refuse", id="authentication, uneven WALs"),
+        pytest.param(recorded(record_of(*UNEVEN_AUTH), *UNEVEN_AUTH), "start", id="authentication, uneven WALs"),
         pytest.param(recorded(RECORD, *QUORUM, serving(3, live={"revision": 89})), "refuse", id="serves older data"),
         pytest.param(cluster(*map(damaged, (1, 2, 3))), "refuse", id="needs a rebuild"),
     ],

@@ -746,11 +746,6 @@ class TestBump:
 class TestRefusal:
     """What requorum leaves alone, whatever the disks allow."""
 
-    def test_users_in_force(self) -> None:
-        """With users and roles in force nothing could be proven afterwards."""
-        those = [member(n, db(90, auth=True), log(n, 100)) for n in (1, 2, 3)]
-        assert decide(survey(*those)).refusal_code == "auth-enabled"
-
     def test_another_minor_version(self) -> None:
         """Data of another minor version than the etcd at hand is refused, unless a start as is makes etcd's own upgrade."""
         newer = [member(n, db(90, version="3.6.0"), log(n, 100)) for n in (1, 2, 3)]
