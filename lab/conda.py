@@ -21,11 +21,15 @@ def install(prefix: Path, packages: Iterable[str], *options: str) -> None:
 
 def python(version: str) -> Path:
     """Return the interpreter of a minor version such as 3.13, and download it first if needed."""
-    package = f"python={version}"
+    return environment(f"python{version.replace('.', '')}", f"python={version}") / f"bin/python{version}"
+
+
+def environment(name: str, package: str) -> Path:
+    """Return the cached prefix of one package, and download it first if needed."""
 
     def download(folder: Path) -> None:
         with workplace(folder) as work:
             install(work / "prefix", [package], "--relocate-prefix", str(folder))
             (work / "prefix").rename(folder)
 
-    return kept(f"python{version.replace('.', '')}", (package,), download) / f"bin/python{version}"
+    return kept(name, (package,), download)
