@@ -23,7 +23,7 @@ def explain(ctx: click.Context, topic: tuple[str, ...]) -> None:
     if name in topics.TOPICS:
         sys.stdout.write(f"{topics.text(name)}\n")
     elif not topic:
-        sys.stdout.writelines(f"requorum help {name:12}{about}\n" for name, about in topics.TOPICS.items())
+        sys.stdout.writelines(f"requorum help {name:10}  {about}\n" for name, about in topics.TOPICS.items())
         sys.stdout.write(f"{'requorum --help':26}The commands.\n")
     elif topic[0] in root.command.list_commands(root):
         root.command.main([*topic[:2], "--help"], prog_name="requorum", standalone_mode=False)

@@ -3,10 +3,10 @@
 Otherwise ``requorum fence --lift`` in a message about ``-i prod.yaml --cluster events`` would fail, or act on another cluster.
 """
 
-import shlex
 from collections.abc import Sequence
 
-from requorum.cli import auth_options, suggestions
+from requorum import shellwords
+from requorum.cli import auth_options, suggestions, wrapping
 
 _NEED_HOSTS = {
     *("check", "fence", "harden", "maintain", "member", "on-call"),
@@ -27,8 +27,12 @@ def added_to(message: str) -> str:
     if not _typed or "requorum " not in message:
         return message
     for found in reversed(suggestions.find(message)):
-        if found.program == "requorum" and (missing := _missing(message[found.start : found.end].split()[1:])):
-            message = f"{message[: found.end]} {shlex.join(missing)}{message[found.end :]}"
+        if found.program != "requorum" or wrapping.is_quoted(message, found.start):
+            continue
+        options = message[found.start : found.end].partition(" -- ")[0]
+        if missing := _missing(options.split()[1:]):
+            end = found.start + len(options)
+            message = f"{message[:end]} {shellwords.join(missing)}{message[end:]}"
     return message
 
 

@@ -1,12 +1,14 @@
 """What is printed: JSON and YAML for programs, tables that fit 80 columns for people."""
 
 import io
+import re
 from collections.abc import Sequence
 from typing import Any
 
 import msgspec
 from rich.table import Table
 from ruamel.yaml import YAML
+from ruamel.yaml.representer import RoundTripRepresenter
 
 from requorum.cli import options, repeats, screen
 from requorum.proof.prove import Proof
@@ -21,6 +23,15 @@ BEST = 3
 """So many sources are shown where there is nothing to choose."""
 _LEVELS = {"danger": "bold red", "warning": "yellow", "info": ""}
 _COLOURS = {"healthy": "green", "start as is": "green", "rebuild": "yellow", "replace members": "yellow"}
+
+
+class _Representer(RoundTripRepresenter):
+    """Quotes the strings that YAML 1.1 readers take for another type, such as ``no``, ``1:30`` and ``0755``."""
+
+    def represent_scalar(self, tag: Any, value: Any, style: Any = None, anchor: Any = None) -> Any:
+        if str(tag).endswith(":str") and re.fullmatch(r"(?i)y|n|yes|no|on|off|[-+]?[\d_:.]+", value):
+            style = "'"
+        return super().represent_scalar(tag, value, style, anchor)
 
 
 def data(value: Any, how: str, names: Sequence[str] = ()) -> None:
@@ -39,6 +50,7 @@ def data(value: Any, how: str, names: Sequence[str] = ()) -> None:
         return
     out = io.StringIO()
     yaml = YAML()
+    yaml.Representer = _Representer
     yaml.default_flow_style = False
     yaml.allow_unicode = all(line.isprintable() for line in json.split("\n"))
     yaml.dump(msgspec.to_builtins(value), out)

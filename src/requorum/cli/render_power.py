@@ -11,6 +11,7 @@ from requorum.reasons import reasons_of
 from requorum.reports.power import Maintenance, Measured, Shutdown, Startup
 from requorum.reports.survey import SurveyAndVerdict
 from requorum.run import runbook
+from requorum.shellwords import quote
 from requorum.survey.poweroff_values import PowerOff
 from requorum.verdict.poweroff import when
 
@@ -38,7 +39,7 @@ def _power_off(planned: Plan, *, commands: bool) -> None:
     for number, hosts in enumerate(waves(planned), len(planned.phases) + 1):
         screen.console().item(f"{number:2}. ", f"power off the machines ({abridged(hosts)})")
         if commands:
-            screen.say(*(f"    [{host}] systemctl poweroff" for host in hosts))
+            screen.say(*(f"    [{quote(host)}] systemctl poweroff --ignore-inhibitors" for host in hosts))
 
 
 def shutdown(turns: Iterable[Shutdown], output: str, where: Sequence[str]) -> int:

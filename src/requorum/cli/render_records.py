@@ -1,8 +1,8 @@
 """The runs that are known, and their cleanup, for people."""
 
-import shlex
 from collections.abc import Sequence
 
+from requorum import shellwords
 from requorum.cli import render, screen
 from requorum.reports.runs import Cleaned, Cleanup, RunOnHosts, RunRow, Runs
 from requorum.verdict.brief import duration
@@ -48,7 +48,7 @@ def cleaned(report: Cleaned, again: Sequence[str]) -> None:
         screen.say("kept, because neither etcd nor requorum made it (move it where you want it, or remove it by hand):")
         screen.say(*(f"  {path}" for path in report.kept))
     if report.left:
-        command = shlex.join(["requorum", "status", *again])
+        command = shellwords.requorum("status", *again)
         screen.say(
             f"nothing was removed on {', '.join(report.left)}; if it comes back, {command} shows what is left there"
         )
@@ -104,7 +104,7 @@ def _elsewhere(run_on_hosts: RunOnHosts, again: Sequence[str]) -> str:
         "rolling back": ("is being rolled back", "rollback", "to continue"),
         "finished": ("is finished", "cleanup", "to delete what it kept"),
     }.get(run_on_hosts.state, ("is unfinished", "resume", "to continue"))
-    return f"{state}; {effect}: {shlex.join(['requorum', command, run_on_hosts.run, *again])}"
+    return f"{state}; {effect}: {shellwords.requorum(command, run_on_hosts.run, *again)}"
 
 
 def _steps(row: RunRow) -> str:

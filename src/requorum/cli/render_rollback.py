@@ -1,8 +1,8 @@
 """What a rollback did or would do, for people."""
 
-import shlex
 from collections.abc import Sequence
 
+from requorum import shellwords
 from requorum.cli import screen
 from requorum.reports.runs import Rollback, RollbackPreview
 from requorum.run.writes import UNKNOWN, Count
@@ -13,7 +13,7 @@ def done(report: Rollback, again: Sequence[str]) -> None:
     if report.left:
         screen.say(f"run {report.run} is rolled back, except on:")
         screen.say(*(f"  {part.host}: {part.why}" for part in report.left))
-        screen.say("when that is fixed, run:", f"  {shlex.join(['requorum', 'rollback', report.run, *again])}")
+        screen.say("when that is fixed, run:", f"  {shellwords.requorum('rollback', report.run, *again)}")
         if report.held:
             _held(report)
     else:
@@ -27,10 +27,10 @@ def done(report: Rollback, again: Sequence[str]) -> None:
     if report.fenced_by_hand:
         screen.say(f"the manual fence from before the run is in place again on {', '.join(report.fenced_by_hand)}")
         if not report.left:
-            screen.say("to lift it, run:", f"  {shlex.join(['requorum', 'fence', '--lift', *again])}")
+            screen.say("to lift it, run:", f"  {shellwords.requorum('fence', '--lift', *again)}")
     if report.removed and not report.left:
         screen.say(f"etcd cannot take the removed member {report.removed} back; to add a new one, run:")
-        screen.say(f"  {shlex.join(['requorum', 'member', 'replace', report.removed, *again])}")
+        screen.say(f"  {shellwords.requorum('member', 'replace', report.removed, *again)}")
     if report.bring_back:
         _set_aside(report, again)
 
@@ -72,7 +72,7 @@ def _set_aside(report: Rollback, again: Sequence[str]) -> None:
     screen.say(*(f"  {place}" for place in report.set_aside))
     screen.say("to bring it back, run:", f"  {report.bring_back}")
     if report.running:
-        fence = shlex.join(["requorum", "fence", *again])
+        fence = shellwords.requorum("fence", *again)
         screen.say(
             "if the cluster is serving by then, stop it first; its later writes will be set aside:", f"  {fence}"
         )

@@ -1,7 +1,5 @@
 """What a run will do, and how it ended, for people."""
 
-import shlex
-
 from requorum import errors
 from requorum.cli import following, options, render, render_power, screen
 from requorum.procedures.make import FULL
@@ -9,6 +7,7 @@ from requorum.reasons import reasons_of
 from requorum.reports.plan import Planned
 from requorum.reports.runs import Recovery
 from requorum.run import mirrors, runbook
+from requorum.shellwords import operand
 
 
 def planned(found: Planned, *, wide: bool = False, explain: bool = False, commands: bool = False) -> None:
@@ -25,7 +24,7 @@ def planned(found: Planned, *, wide: bool = False, explain: bool = False, comman
         out.print(*runbook.as_text(plan).split("\n"), sep="\n", soft_wrap=True)
     else:
         how = (
-            f"requorum member replace {plan.lost or plan.replaced.name} --dry-run"
+            following.typed("member", "replace", plan.lost or plan.replaced.name, "--dry-run")
             if plan.kind == "replace member"
             else following.typed(
                 "plan",
@@ -75,7 +74,7 @@ def _recovery(done: Recovery, *, wide: bool) -> None:
         lines.append(f"  requorum rollback {done.run}   puts it back")
     lines.append(f"  requorum cleanup {done.run}    removes it for good")
     lines += [
-        f"  requorum member replace {shlex.quote(left.member)}   gives the cluster its member {left.member} again"
+        f"  requorum member replace {operand(left.member)}   gives the cluster its member {left.member} again"
         for left in done.left_fenced
     ]
     out.print(*lines, sep="\n", soft_wrap=True)

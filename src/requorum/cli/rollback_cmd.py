@@ -2,13 +2,12 @@
 
 from __future__ import annotations
 
-import shlex
 from dataclasses import replace
 from typing import TYPE_CHECKING
 
 import click
 
-from requorum import errors
+from requorum import errors, shellwords
 from requorum.cli import consent, options
 
 if TYPE_CHECKING:
@@ -78,9 +77,9 @@ def rollback(
         run, where, operator, discard_writes=discard_writes, take_over=take_over, without=without
     )
     if done.bring_back and again:
-        done = replace(done, bring_back=f"{done.bring_back} {shlex.join(again)}")
+        done = replace(done, bring_back=f"{done.bring_back} {shellwords.join(again)}")
     if done.go_on and again:
-        done = replace(done, go_on=f"{done.go_on} {shlex.join(again)}")
+        done = replace(done, go_on=f"{done.go_on} {shellwords.join(again)}")
     if options.for_programs(output):
         render.data(done, output)
     else:

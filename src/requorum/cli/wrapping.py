@@ -74,6 +74,11 @@ def script(lines: Sequence[str], columns: int) -> Iterator[list[Row]]:
         unclosed = f"{unclosed}{line}\n" if end is None else ""
 
 
+def is_quoted(line: str, position: int) -> bool:
+    """Return whether a position of a runbook's line is inside a quoted word."""
+    return line.startswith(SCRIPT_INDENT) and _end_of_code(line[:position]) is None and _end_of_code(line) is not None
+
+
 def _shell_line(line: str, end: int, columns: int, indent: str, lead: int = 0) -> list[Row]:
     """Lay out the code up to ``end``, and the comment below it."""
     rows = _command(line, (0, end), columns, "", indent, lead)

@@ -13,6 +13,7 @@ SENT = (
     "__init__.py",
     "error_codes.py",
     "errors.py",
+    "shellwords.py",
     "etcdfiles/*.py",
     "etcdfiles/*/*.py",
     "hosts/__init__.py",

@@ -12,7 +12,7 @@ from typing import IO, Any
 
 _USUAL = ("python3", "/usr/bin/python3", "/usr/libexec/platform-python", "/opt/bin/python")
 _START = """[ -d /proc/self/fd ] || {{ echo "a host must run Linux, with /proc mounted" >&2; exit 1; }}
-for p in {}; do command -v "$p" >/dev/null 2>&1 || continue; "$p" -I -u -c "$1"; status=$?
+for p in {}; do command -v "$p" >/dev/null 2>&1 || continue; "$p" -I -X utf8 -u -c "$1"; status=$?
 [ $status = 97 ] || {{ printf '\\n%s exited with status %s\\n' "$p" $status >&2; exit $status; }}; done
 printf '\\n{{"no_python": %s}}\\n' $$; exec env "$2" cat > /dev/null"""
 _EXITED = re.compile(r"(.+) exited with status \d{1,3}")

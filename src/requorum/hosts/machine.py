@@ -2,10 +2,10 @@
 Python is needed."""
 
 import re
-import shlex
 from dataclasses import dataclass
 from pathlib import Path
 
+from requorum import shellwords
 from requorum.errors import RequorumError
 from requorum.hosts import files, programs, system
 from requorum.hosts.connection import Connection, Here
@@ -118,5 +118,5 @@ def let_in(host: Connection, port: int) -> None:
             if re.search(rf"(?m)^7:.* sport {port} prohibit", output(host, "ip", family, "rule")):
                 raise RequorumError(
                     f"{host.name}: port {port} is still closed to clients: {programs.last_line(err.detail) or err.what}",
-                    hint=f"on {host.name}, run: {shlex.join(argv)}",
+                    hint=f"on {host.name}, run: {shellwords.join(argv)}",
                 ) from err

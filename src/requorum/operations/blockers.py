@@ -2,10 +2,10 @@
 
 import datetime
 import re
-import shlex
 import time
 from collections.abc import Collection, Iterator, Sequence
 
+from requorum import shellwords
 from requorum.deployments.runnames import SHUTDOWN, held_by, is_power_run
 from requorum.deployments.values import BY_HAND
 from requorum.inventory.inventory import neighbours
@@ -166,7 +166,7 @@ class Blockers:
         options = [*self.options]
         if "--cluster" in words and "--cluster" in options:
             del options[options.index("--cluster") : options.index("--cluster") + 2]
-        return shlex.join(["requorum", *words, *options])
+        return shellwords.requorum(*words, *options)
 
     def origin(self, run: str) -> str:
         """Return a phrase that says what has become of the run that left something."""
@@ -207,7 +207,7 @@ class Blockers:
                 if held.fault
                 else f"locked by {self.origin(held.run)}",
                 age_seconds=age(held.run),
-                command=shlex.join(["rm", held.path])
+                command=shellwords.join(["rm", held.path])
                 if held.fault
                 else self.releasing(held.run, held.host, etcd_fenced=fenced),
                 live=held.live,

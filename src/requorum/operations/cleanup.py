@@ -5,11 +5,11 @@ Only this module and :mod:`requorum.operations.cleanup_remains` delete old data.
 
 import contextlib
 import datetime
-import shlex
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path
 
+from requorum import shellwords
 from requorum.deployments import kinds
 from requorum.deployments.runnames import is_power_run
 from requorum.errors import Refused, RequorumError, Unreachable, UsageError
@@ -31,6 +31,7 @@ from requorum.run.holdings import Holding
 from requorum.run.journal import Journal
 from requorum.run.newer import NewerData
 from requorum.run.steps import pin_images
+from requorum.shellwords import quote
 from requorum.survey import gather
 from requorum.survey.evidence import Place, Survey
 
@@ -335,13 +336,13 @@ def _gate_members(context: Context, *, abandoned: bool, take_over: bool) -> None
         if abandoned and held.get("run") == run:
             lock.gate_take(host, member, run, take_over=take_over, command="cleanup")
         elif held and not (is_power_run(held["run"]) and lock.abandoned(host, member, held)):
-            other = shlex.quote(str(held.get("run")))
+            quoted = quote(str(held.get("run")))
             raise Refused(
-                f"{member.name} is locked by run {other}",
+                f"{member.name} is locked by run {quoted}",
                 code="other-run-active",
                 hint="requorum fence --lift removes the lock; then rerun this command"
                 if held["run"] == run and member.host in journal.left_out
-                else f"requorum resume {other}, or requorum rollback {other}",
+                else f"requorum resume {quoted}, or requorum rollback {quoted}",
             )
 
 
@@ -391,7 +392,7 @@ def _newer_refusal(approved: _Approved, found: NewerData) -> Refused:
 
 
 def _command(run: str, without: Sequence[str]) -> str:
-    return shlex.join(["requorum", "cleanup", run, *(word for host in without for word in ("--without", host))])
+    return shellwords.requorum("cleanup", run, *(word for host in without for word in ("--without", host)))
 
 
 def _where(found: NewerData) -> str:

@@ -1,7 +1,6 @@
 """Stop the bleeding, think later: nothing can start etcd, or what writes to it, until the fences are lifted."""
 
 import contextlib
-import shlex
 import time
 from collections.abc import Callable, Sequence
 from dataclasses import replace
@@ -24,6 +23,7 @@ from requorum.procedures import gates
 from requorum.reports.runs import FenceRow, Fences
 from requorum.run import journal, leftovers, lock, traces
 from requorum.run.steps import pin_images, start
+from requorum.shellwords import quote
 from requorum.survey import gather
 from requorum.survey.evidence import Binaries, HostEvidence, MemberEvidence, Place, Survey, Unknown
 from requorum.verdict import values
@@ -115,7 +115,7 @@ def _targets(survey: Survey) -> list[Target]:
 def _gate_alive(cluster: str, summary: str, operator: Operator) -> None:
     text = f"this cluster is alive: {summary}; fencing it would take it down"
     if not operator.yes and not operator.attended:
-        raise Refused(text, code="cluster-live", hint=f"if you mean it: --yes --confirm {cluster}")
+        raise Refused(text, code="cluster-live", hint=f"if you mean it: --yes --confirm {quote(cluster)}")
     operator.gate(text, cluster)
 
 
@@ -212,7 +212,7 @@ def _lift(names: Sequence[str], is_finished: leftovers.IsFinished, connection: C
         if run := held_by(by):
             raise RequorumError(f"see requorum status; the partial rollback of run {run} keeps it fenced")
         if by and not by.startswith(BY_HAND):
-            raise RequorumError(f"it is fenced by run {by}: requorum rollback {shlex.quote(by)}")
+            raise RequorumError(f"it is fenced by run {by}: requorum rollback {quote(by)}")
         if by:
             wanted = target.deployment.wanted
             kind.put_back(connection, target.deployment, by)

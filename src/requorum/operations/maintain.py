@@ -11,6 +11,7 @@ from dataclasses import replace
 from functools import partial
 from pathlib import Path
 
+from requorum import shellwords
 from requorum.deployments import kinds, probes
 from requorum.errors import Locked, Refused, RequorumError, StoppedMidway
 from requorum.etcd import versions
@@ -33,6 +34,7 @@ from requorum.reports.power import DbSize, Maintenance, Measured
 from requorum.reports.survey import SurveyAndVerdict
 from requorum.run import earlier, lock, room
 from requorum.run.context import folders_of
+from requorum.shellwords import operand
 from requorum.survey import at_hand, disks, health
 from requorum.survey.evidence import DbEvidence, LiveEvidence, Survey
 from requorum.verdict import values
@@ -154,7 +156,7 @@ def _gate_corrupt(world: World, survey: Survey) -> None:
         return
     hashes = {one.name: one.live.hash for one in survey.members if isinstance(one.live, LiveEvidence) and one.live.hash}
     asked = check.serving(world, survey)
-    disarm = f"etcdctl {' '.join(asked[0].flags if asked else ())} alarm disarm"
+    disarm = f"etcdctl {shellwords.join(asked[0].flags if asked else ())} alarm disarm"
     common, count = next(iter(Counter(hashes.values()).most_common()), ("", 0))
     comparable = len({text.partition(" ")[2] for text in hashes.values()}) == 1
     odd = [name for name, digest in hashes.items() if digest != common]
@@ -163,7 +165,7 @@ def _gate_corrupt(world: World, survey: Survey) -> None:
         what, hint = "all members have one hash now", f"if that data is right (look at a backup): {disarm}"
     elif comparable and odd and 2 * count > len(survey.members):
         what = f"{', '.join(odd)} differs from the other {count}"
-        hint = f"{'; '.join(f'requorum member replace {name}' for name in odd)} (its old data is kept); then: {disarm}"
+        hint = f"{'; '.join(f'requorum member replace {operand(name)}' for name in odd)} (its old data is kept); then: {disarm}"
     raise Refused(
         f"a CORRUPT alarm stands: etcd has found members with different data, and refuses every write; {what}",
         code="corrupt-alarm",

@@ -13,6 +13,7 @@ from requorum.errors import Refused
 from requorum.procedures import outage
 from requorum.procedures.values import Plan, Step
 from requorum.reports.plan import Planned
+from requorum.shellwords import quote
 
 
 class Watch(Protocol):
@@ -95,7 +96,7 @@ class Operator:
                 f"not confirmed: {what}",
                 code="not-confirmed",
                 changed="nothing was changed",
-                hint=f"for this cluster: --confirm {cluster}",
+                hint=f"for this cluster: --confirm {quote(cluster)}",
             )
 
     def gate_outage(self, plan: Plan) -> None:

@@ -3,7 +3,6 @@
 import datetime
 import os
 import secrets
-import shlex
 from collections.abc import Sequence
 from dataclasses import replace
 from pathlib import Path
@@ -24,6 +23,7 @@ from requorum.reports.survey import SurveyAndVerdict
 from requorum.run import hook_origin, runbook, space, trial
 from requorum.run import journal as journals
 from requorum.run.steps import look_again
+from requorum.shellwords import quote
 from requorum.survey import codec, live
 from requorum.survey.evidence import DbEvidence, Peer, Survey
 from requorum.verdict.values import REBUILD, START_AS_IS
@@ -96,9 +96,9 @@ def _members_named(survey: Survey, without: Sequence[str]) -> tuple[str, ...]:
     for name, member in members.items():
         if not any(node.member == member and node.host in hosts for node in known.nodes):
             raise UsageError(
-                f"--without {name}: this is no surveyed member",
+                f"--without {quote(name)}: this is no surveyed member",
                 code="not-a-member",
-                hint=f"if its host is certainly off: --powered-off {shlex.quote(name)}",
+                hint=f"if its host is certainly off: --powered-off {quote(name)}",
             )
     return tuple(dict.fromkeys(members.values()))
 

@@ -3,7 +3,7 @@
 import datetime
 import hashlib
 import os
-import shlex
+import sys
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from functools import partial
@@ -23,12 +23,14 @@ from requorum.operations import plan as plans
 from requorum.operations import survey as surveys
 from requorum.operations.hosts import World
 from requorum.procedures import make, outage
+from requorum.procedures.authentication import user_store
 from requorum.procedures.values import PlanMember
 from requorum.proof import access, check, readiness
 from requorum.proof.readiness import Tried
 from requorum.reports.ready import Ready, ReadyHost
 from requorum.run import fallback, space, trial
 from requorum.run.journal import operator_here
+from requorum.shellwords import quote
 from requorum.state import state_folder
 from requorum.survey import gather
 from requorum.survey.copies import ROOM_HINT
@@ -80,7 +82,9 @@ def check_ready(world: World, *, powered_off: Sequence[str] = ()) -> Ready:
         accepted=accepted,
         seconds=outage.seconds(list(members.values())) if members else 0,
         losses=readiness.losses(survey, verdict) if members else {},
-        runbook=fallback.runbook(list(members.values()), survey.hosts, run) if whole else (),
+        runbook=fallback.runbook(list(members.values()), survey.hosts, run, auth_enabled=user_store(survey).enabled)
+        if whole
+        else (),
     )
     return _written_down(report, _path(world.inventory))
 
@@ -116,7 +120,9 @@ def last(inventory: Inventory) -> Ready | None:
 def _path(inventory: Inventory) -> Path:
     """By name and hosts: a cluster's id changes with every rebuild, and many are called alike."""
     hosts = sorted(f"{host.name} {host.address.host}" for host in inventory.hosts)
-    return state_folder() / "ready" / f"{inventory.cluster}-{hashlib.sha256(repr(hosts).encode()).hexdigest()[:8]}.json"
+    encoding = sys.getfilesystemencoding()  # the locale may lack a character of the name
+    name = inventory.cluster.encode(encoding, "replace").decode(encoding)
+    return state_folder() / "ready" / f"{name}-{hashlib.sha256(repr(hosts).encode()).hexdigest()[:8]}.json"
 
 
 def _written_down(report: Ready, path: Path) -> Ready:
@@ -166,7 +172,7 @@ def _asked(connection: Connection, survey: Survey, host: HostEvidence, member: P
         short = f"{place.free >> 20} MiB are free beside {place.data_dir}, and a recovery needs up to {need >> 20} MiB"
         yield "room", "danger", short if place.free < need else ""
         path = connection.call(memberfiles.locked, [Path(name) for name in member.deployment.files])
-        yield "settings", "danger", path and f"{path} may not be changed: chattr -i -a {shlex.quote(path)}"
+        yield "settings", "danger", path and f"{path} may not be changed: chattr -i -a {quote(path)}"
         yield "settings", "danger", reach.fault(connection, member.config)
         images += filter(None, [member.pod_image])
     if images:

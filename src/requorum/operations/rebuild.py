@@ -17,6 +17,7 @@ from requorum.procedures.make import seen_warning, unproven_warning
 from requorum.reasons import Reason, with_warnings
 from requorum.reports.rebuild import Rebuild, Rebuilt
 from requorum.run.steps.look_again import witnesses
+from requorum.shellwords import quote
 from requorum.survey.evidence import DbEvidence, Survey, Unknown
 from requorum.verdict import around, values
 from requorum.verdict.values import Source, Verdict
@@ -61,7 +62,7 @@ def rebuild(
                 f"{chosen.id} was built, and does not hold what other disks hold: {'; '.join(audited.differ)}",
                 code="source-differs",
                 changed="nothing was written",
-                hint=f"keep every disk; a source that you name yourself is taken in spite of that: --source {chosen.id!r}",
+                hint=f"keep every disk; a source that you name yourself is taken in spite of that: --source {quote(chosen.id)}",
             )
         os.replace(folder / target.name, target)
     except OSError as err:

@@ -1,7 +1,6 @@
 """Put everything back as it was before a run, or show what that would do."""
 
 import contextlib
-import shlex
 import shutil
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
@@ -10,6 +9,7 @@ from pathlib import Path
 
 import anyio
 
+from requorum import shellwords
 from requorum.deployments import kinds
 from requorum.deployments.values import BY_HAND
 from requorum.errors import Locked, Refused, RequorumError, UsageError
@@ -283,7 +283,7 @@ def _recovery_without(journal: Journal, left: dict[str, str]) -> str:
     for member in journal.plan.members:
         if member.host in left:
             words += ["--powered-off" if _is_silent(journal, member) else "--without", member.host]
-    return shlex.join(words)
+    return shellwords.join(words)
 
 
 def _is_silent(journal: Journal, member: PlanMember) -> bool:

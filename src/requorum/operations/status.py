@@ -1,12 +1,12 @@
 """List everything that requorum has left on the hosts, and the command that clears each item. Changes nothing."""
 
 import contextlib
-import shlex
 import time
 import typing
 from collections.abc import Collection, Iterator, Sequence
 from dataclasses import dataclass, field
 
+from requorum import shellwords
 from requorum.deployments.runnames import held_by
 from requorum.deployments.values import BY_HAND
 from requorum.errors import RequorumError, UsageError
@@ -200,4 +200,6 @@ def _cleaning(blockers: Blockers, run: str, host: str, paths: Sequence[str]) -> 
         return blockers.typed("check") if blockers.has_quorum else blockers.typed("survey", "--verify")
     if run and host in blockers.standing(run).hosts:
         return blockers.typed("cleanup", run)  # this host missed the run's cleanup
-    return shlex.join(["rm", "-r", *paths])  # no run's, or files that a cleanup kept because requorum did not make them
+    return shellwords.join(
+        ["rm", "-r", *paths]
+    )  # no run's, or files that a cleanup kept because requorum did not make them

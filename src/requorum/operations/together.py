@@ -16,6 +16,7 @@ from requorum.procedures.gates import NothingToRecover
 from requorum.reports.runs import Recovery
 from requorum.run import wayout
 from requorum.run.journal import Journal
+from requorum.shellwords import quote
 
 
 def recover_all(
@@ -96,7 +97,7 @@ def turn_of(world: World, worlds: Sequence[World], done: Sequence[str] = ()) -> 
             raise
         err = raised if isinstance(raised, RequorumError) else RequorumError("interrupted")
         name, called = world.inventory.cluster, world.inventory.called
-        alone = f"--cluster {called}" if called else "no --cluster"
+        alone = f"--cluster {quote(called)}" if called else "no --cluster"
         err.message = f"{name}: {err.message}"
         err.hint = "; ".join(
             filter(None, [err.hint, f"for {name} alone: {alone}; for what is left of all: --cluster all"])

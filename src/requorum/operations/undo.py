@@ -4,10 +4,10 @@ The data is replayed into a snapshot on its own host, and an ordinary recovery s
 journaled and reversible like any other run, and the set-aside data is only read.
 """
 
-import shlex
 from collections.abc import Sequence
 from dataclasses import replace
 
+from requorum import shellwords
 from requorum.errors import NoSource, Refused, RequorumError, UsageError
 from requorum.operations import recover, run_hosts
 from requorum.operations.hosts import Where
@@ -110,7 +110,7 @@ def _gate_cluster(context: Context, best: Holding, again: Sequence[str]) -> None
             f"{who_leads(serving)}; an undo would set aside every write that the cluster has accepted since the rollback",
             code="cluster-live",
             changed=UNCHANGED,
-            hint=f"if that is meant, stop the cluster with {shlex.join(['requorum', 'fence', *again])}; then rerun this command",
+            hint=f"if that is meant, stop the cluster with {shellwords.requorum('fence', *again)}; then rerun this command",
         )
 
 
@@ -130,7 +130,7 @@ def _snapshot(context: Context, best: Holding, at: Where) -> Location:
     try:
         context.host(member).call(bench.build, recipe, work / order.REPLAYED, work / "bench", context.tools(member))
     except (RequorumError, OSError) as err:
-        db_only = shlex.join(["requorum", "recover", "--snapshot", str(db), "--source", f"snapshot {db.path}"])
+        db_only = shellwords.requorum("recover", "--snapshot", str(db), "--source", f"snapshot {db.path}")
         raise RequorumError(
             f"the set-aside WAL on {member.host} could not be replayed: {err}",
             changed=UNCHANGED,

@@ -1,11 +1,11 @@
 """What must hold before a recovery is planned: each gate refuses with what it saw, and with what helps."""
 
-import shlex
 from collections.abc import Sequence
 
 from requorum.errors import NoSource, Refused, Unreachable, UsageError
 from requorum.procedures import ahead, names
 from requorum.reasons import Reason
+from requorum.shellwords import operand, quote
 from requorum.survey.codes import HOLDS_NOTHING
 from requorum.survey.evidence import LiveEvidence, MemberEvidence, Survey, Unknown
 from requorum.verdict import around, clocks, hazards, rolled_back, values
@@ -86,7 +86,7 @@ def fence_first(verdict: Verdict) -> str:
     """What the operator types who gives up what lives: it is not for a recovery to decide."""
     return (
         f"if what it serves is to be given up all the same: requorum fence stops it (unattended: --yes --confirm "
-        f"{verdict.cluster}), then plan again"
+        f"{quote(verdict.cluster)}), then plan again"
     )
 
 
@@ -123,7 +123,7 @@ def _instead(survey: Survey, verdict: Verdict) -> str:
     ]
     if not ill:
         return words
-    typed = "; ".join(f"requorum member replace {shlex.quote(member.name)}" for member in ill)
+    typed = "; ".join(f"requorum member replace {operand(member.name)}" for member in ill)
     return f"where one does not come up again, type: {typed}; {words}"
 
 
@@ -154,7 +154,7 @@ def _gate_without(survey: Survey, without: Sequence[str]) -> None:
     for member in survey.members:
         if member.name in without and not isinstance(member.process, Unknown) and member.process.running:
             raise Refused(
-                f"{member.name}'s etcd runs, and nothing would stop it (--without {member.name})",
+                f"{member.name}'s etcd runs, and nothing would stop it (--without {quote(member.name)})",
                 code="member-running",
                 hint="stop it by hand, then plan again",
             )
@@ -169,7 +169,7 @@ def _gate_configured(survey: Survey, without: Sequence[str]) -> None:
                 f"{member.host} cannot be reached, and {member.name} may be alive there: it could form a cluster of its "
                 f"own ({silent.get(member.host) or 'no answer'})",
                 code="member-unreachable",
-                hint=f"bring it back (--wait 10m waits for it), or, if it is certainly off: --powered-off {member.host}",
+                hint=f"bring it back (--wait 10m waits for it), or, if it is certainly off: --powered-off {quote(member.host)}",
             )
         if isinstance(member.config, Unknown):
             raise Refused(
@@ -191,7 +191,7 @@ def _gate_configured(survey: Survey, without: Sequence[str]) -> None:
             continue
         if member.place.obstacle:
             read = "" if isinstance(member.log, Unknown) else ", its disk is read and counts all the same"
-            on = f"; or go on with the others{read}: --without {member.name}"
+            on = f"; or go on with the others{read}: --without {quote(member.name)}"
             enough = len(without) + 1 < majority(len(survey.members))
             raise Refused(
                 f"{member.name}: {member.place.obstacle}",
@@ -219,7 +219,7 @@ def _gate_unsurveyed(survey: Survey, verdict: Verdict, powered_off: Sequence[str
         known = names.of_survey(survey)
         labels = [known.label(voter) for voter in voters]
         urls = ", ".join(url for node in known.nodes if set(node.voters) & set(voters) for url in node.peer_urls)
-        options = " ".join(f"--powered-off {shlex.quote(label)}" for label in labels)
+        options = " ".join(f"--powered-off {quote(label)}" for label in labels)
         raise Refused(
             f"{', '.join(labels)} voted in this cluster and was not surveyed: it could be alive, and could form a cluster "
             f"of its own",

@@ -1,6 +1,5 @@
 """From a verdict to a plan. The order of the phases is the promise: nothing destructive before everything is known."""
 
-import shlex
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import replace
 
@@ -9,6 +8,7 @@ from requorum.etcd.versions import minor_of, numbers
 from requorum.procedures import authentication, gates, names, rejoining
 from requorum.procedures.values import Phase, Plan, PlanHost, PlanMember, Step, StepKind, images_of
 from requorum.reasons import Reason, add_warnings, reasons_of, with_warnings
+from requorum.shellwords import operand
 from requorum.survey.around_values import Around
 from requorum.survey.evidence import (
     Binaries,
@@ -80,7 +80,7 @@ def make_plan(
             code="member-excluded",
             subject=member.name,
             text=f"{member.name} takes no part ({member.why}): once it is well again, "
-            f"requorum member replace {member.name} adds it",
+            f"requorum member replace {operand(member.name)} adds it",
         )
         for member in only_read
     )
@@ -228,7 +228,7 @@ def _start_plan(
         Reason(
             code="member-off",
             subject=voter,
-            text=f"{name} is off: replace it when it is back (requorum member replace {shlex.quote(name)})",
+            text=f"{name} is off: replace it when it is back (requorum member replace {operand(name)})",
         )
         for voter, name in off.items()
     )
@@ -312,7 +312,7 @@ def _rebuild_plan(
             code="member-dropped",
             subject=voter,
             text=f"{name} is off and no member of the rebuilt cluster: its old data cannot join it; when it is back, requorum "
-            f"member replace {shlex.quote(name)} adds it again",
+            f"member replace {operand(name)} adds it again",
         )
         for voter, name in off.items()
     ]

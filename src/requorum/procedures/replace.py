@@ -8,6 +8,7 @@ from requorum.procedures import ahead, gates, names
 from requorum.procedures.make import Outline, bring, new_plan, planned_member, with_images, with_phases
 from requorum.procedures.values import Plan, PlanMember
 from requorum.reasons import Reason, with_warnings
+from requorum.shellwords import quote
 from requorum.survey.compared import not_compared
 from requorum.survey.evidence import (
     LiveEvidence,
@@ -129,7 +130,7 @@ def _lost(survey: Survey, name: str, powered_off: Sequence[str]) -> str:
 def _removal(plan: Plan, name: str, old: Peer | None, listed: Sequence[Peer]) -> Plan:
     """The plan that makes way for ``kubeadm join``."""
     join = (
-        f"kubectl delete node {name}; on {plan.speaker.host}: kubeadm token create --print-join-command --certificate-key "
+        f"kubectl delete node {quote(name)}; on {plan.speaker.host}: kubeadm token create --print-join-command --certificate-key "
         f"$(kubeadm init phase upload-certs --upload-certs | tail -1); then type the kubeadm join that it prints on the new host"
     )
     if old is None:
@@ -244,7 +245,7 @@ def _target(survey: Survey, name: str, on: str) -> MemberEvidence:
     if on:
         member = next((member for member in survey.members if member.host == on), None)
         if member is None:
-            raise UsageError(f"--with {on}: it is no etcd host of the inventory")
+            raise UsageError(f"--with {quote(on)}: it is no etcd host of the inventory")
         return member
     member = next((member for member in survey.members if member.name == name), None)
     if member is None:
@@ -381,7 +382,7 @@ def _gate(
         raise Refused(
             f"{name}'s host {here.host} cannot be reached, and etcd may run there",
             code="member-unreachable",
-            hint=f"if it is certainly off: --powered-off {here.host}",
+            hint=f"if it is certainly off: --powered-off {quote(here.host)}",
         )
 
 

@@ -10,6 +10,7 @@ from requorum.procedures import make
 from requorum.procedures.replace import serves, would_not_restart
 from requorum.procedures.values import Plan, PlanHost, PlanMember, Power
 from requorum.reasons import Reason, add_warnings, texts, with_warnings
+from requorum.shellwords import operand, quote
 from requorum.survey.evidence import Certificate, LiveEvidence, LogEvidence, MemberEvidence, Place, Survey, Unknown
 from requorum.survey.poweroff_values import PowerOff
 from requorum.verdict import poweroff, values
@@ -82,7 +83,7 @@ def restart_fails(member: MemberEvidence, survey: Survey) -> str:
     """What to do about a member that runs, and would not start again; else empty."""
     if not (why := would_not_restart(member)):
         return ""
-    way = f"requorum member replace {member.name}"
+    way = f"requorum member replace {operand(member.name)}"
     if len(survey.members) < 3:  # the others are no quorum without it
         way = "requorum shutdown --force saves a snapshot and stops it, requorum recover rebuilds it"
     return f"it runs, but would not start again ({why}): {way}"
@@ -98,7 +99,7 @@ def running_beside(others: Mapping[str, Sequence[str]], power: Power) -> tuple[R
             + (
                 "it goes off with them, uncertified"
                 if power.poweroff and power.force
-                else f"requorum shutdown --cluster {name}"
+                else f"requorum shutdown --cluster {quote(name)}"
             ),
         )
         for name, hosts in others.items()

@@ -7,6 +7,7 @@ from typing import Literal
 from requorum.procedures import ahead, gates, make, shutdown
 from requorum.procedures.values import Plan, PlanHost, PlanMember, Power
 from requorum.reasons import Reason, with_warnings
+from requorum.shellwords import operand
 from requorum.survey.evidence import BY_HAND, LiveEvidence, LogEvidence, MemberEvidence, Survey, Unknown, is_power_run
 from requorum.verdict import hazards, poweroff, values, versions
 from requorum.verdict.brief import duration
@@ -191,7 +192,7 @@ def startup_plan(
                     code="member-not-started",
                     subject=name,
                     text=f"{name} and its host were not started ({why}): requorum survey says whether to type "
-                    f"requorum member replace {name}; then requorum startup again",
+                    f"requorum member replace {operand(name)}; then requorum startup again",
                 )
                 for name, why in left.items()
             ),

@@ -7,8 +7,10 @@ stays a member of its cluster, and is replaced later.
 from collections.abc import Collection, Mapping
 from dataclasses import replace
 
+from requorum import shellwords
 from requorum.procedures.values import Plan, PlanMember, Step
 from requorum.reasons import Reason, merged, reasons_of, with_warnings
+from requorum.shellwords import operand
 
 
 def without(plan: Plan, hosts: Mapping[str, str]) -> Plan:
@@ -69,13 +71,13 @@ def _warning(member: PlanMember) -> Reason:
             code="member-left-out",
             subject=member.name,
             text=f"{member.name} was left out, and votes already: it serves once {member.host} is back; if that never "
-            f"comes back: requorum member replace {member.name} --with HOST, another host",
+            f"comes back: {shellwords.requorum('member', 'replace', member.name, '--with', 'HOST')}, another host",
         )
     return Reason(
         code="member-left-out",
         subject=member.name,
         text=f"{member.name} was left out, and is a member that does not run: when {member.host} is back, or another host "
-        f"takes its place: requorum member replace {member.name}; if it rejoins by itself: requorum fence --lift",
+        f"takes its place: requorum member replace {operand(member.name)}; if it rejoins by itself: requorum fence --lift",
     )
 
 

@@ -4,8 +4,7 @@
 acknowledged, or where those that serve are not what they seem.
 """
 
-import shlex
-
+from requorum import shellwords
 from requorum.errors import RequorumError
 from requorum.procedures import ahead, gates
 from requorum.procedures.replace import replace_plan
@@ -92,7 +91,7 @@ def _replacing(survey: Survey, verdict: Verdict, missing: list[MemberEvidence]) 
         words = way_back(survey, verdict, member.name)
         if words[0] == "member" and not of_another_cluster(survey, member):
             condition = f"if {member.name} does not stay up, run" if member.name in verdict.startable else "run"
-            return f"; {condition}: {shlex.join(['requorum', *words])}"
+            return f"; {condition}: {shellwords.requorum(*words)}"
     return ""
 
 

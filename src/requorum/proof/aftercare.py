@@ -12,12 +12,12 @@ from requorum.survey.endpoint import Denied
 
 
 def look(member: Asked) -> tuple[str, ...]:
-    """What is worth knowing before pods come back; nothing where etcd holds no Kubernetes, or does not tell."""
+    """What is worth knowing before pods come back; nothing where etcd holds no Kubernetes."""
     try:
         masters, *hooks = at_once(partial(_get, member), [MASTERS, *(f"{REGISTRY}{kind}/" for kind in WEBHOOKS)])
         leases = _leases(member) if masters else set()
-    except (programs.ProgramError, Denied, KeyError, TypeError, ValueError):
-        return ()
+    except (programs.ProgramError, Denied, KeyError, TypeError, ValueError) as err:
+        return (f"not checked for Kubernetes webhooks and stale API server leases: {err}",)
     notes = [note for some in hooks for key, kv in some for note in webhook_notes(key, _value(kv))]
     notes += [master_note(key, member.flags) for key, kv in masters if int(kv.get("lease", 0)) not in leases]
     return tuple(notes)

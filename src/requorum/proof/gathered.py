@@ -11,6 +11,7 @@ from typing import Any, Protocol
 from requorum.deployments.config import MemberConfig
 from requorum.errors import RequorumError
 from requorum.reasons import Reason
+from requorum.shellwords import quote
 from requorum.survey.evidence import Peer
 
 Lists = Sequence[tuple[Peer, ...] | None]
@@ -103,7 +104,7 @@ def elsewhere(members: Sequence[Named], statuses: Sequence[Mapping[str, Any]], l
                 code="peer-url-changed",
                 subject=member.name,
                 text=f"the cluster knows {member.name} under the peer URL {', '.join(peer.peer_urls)}, and its "
-                f"configuration says {', '.join(wanted)}: etcdctl member update {number:x} --peer-urls={','.join(wanted)}",
+                f"configuration says {', '.join(wanted)}: etcdctl member update {number:x} --peer-urls={quote(','.join(wanted))}",
             )
         )
     return tuple(out)

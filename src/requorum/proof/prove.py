@@ -12,6 +12,7 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Any, Literal
 
+from requorum import shellwords
 from requorum.deployments.config import MemberConfig
 from requorum.errors import RequorumError
 from requorum.etcd import output
@@ -129,7 +130,7 @@ def compare(
     digest, compacted = _equal_hash(voting, revision, max(row.db_size for row in rows), as_newest=as_newest)
     raised = alarms.read(ask(voting[0], ["alarm", "list"]))
     names = {peer.id: peer.name for listed in lists for peer in listed or ()}
-    etcdctl = " ".join(["etcdctl", *voting[0].flags])
+    etcdctl = shellwords.join(["etcdctl", *voting[0].flags])
     proof = Proof(
         cluster_id=f"{int(statuses[0]['header']['cluster_id']):x}",
         revision=revision,
@@ -192,7 +193,7 @@ def tell(member: Asked, *words: str, seconds: float = CALL_SECONDS, hint: str = 
         return member.text(words, seconds)
     except programs.ProgramError as err:
         said = programs.last_line(err.detail) or err
-        raise RequorumError(f"{member.name}: etcdctl {' '.join(words)}: {said}", hint=hint) from err
+        raise RequorumError(f"{member.name}: etcdctl {shellwords.join(words)}: {said}", hint=hint) from err
 
 
 def _status(member: Asked, *, log_in: bool = True) -> dict[str, Any]:

@@ -1,10 +1,10 @@
 """How a cluster that serves stands: its margin, who is listed and who answers, its last shutdown and its last backup. Pure."""
 
 import datetime
-import shlex
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
 
+from requorum import shellwords
 from requorum.procedures import names
 from requorum.procedures.replace import serves
 from requorum.proof import advice
@@ -67,8 +67,8 @@ def _way_for_unstarted(survey: Survey, verdict: Verdict, peer: Peer) -> str:
     if not host or (member is not None and serves(member)):
         return f"no host of the inventory is set up for it: start it, or run: etcdctl member remove {peer.id:x}"
     if member is None or not member.reachable:
-        return f"when {host} is back, run: {shlex.join(['requorum', 'member', 'replace', host])}"
-    return f"run: {shlex.join(['requorum', *advice.way_back(survey, verdict, member.name)])}"
+        return f"when {host} is back, run: {shellwords.requorum('member', 'replace', host)}"
+    return f"run: {shellwords.requorum(*advice.way_back(survey, verdict, member.name))}"
 
 
 def _listed(survey: Survey) -> tuple[Peer, ...]:

@@ -7,13 +7,10 @@ from requorum.deployments import controlplane, parked
 from requorum.deployments.staticpod.values import ControlPod
 from requorum.procedures.values import Part, Plan, PlanMember, work_of
 from requorum.proof.alarms import LONG_TIMEOUT
-from requorum.shellwords import (
-    THEN,
-    Line,
-    line,
-    literal_pattern,
-    matching,
-    operands,
+from requorum.shellwords import THEN, Line, comment, line, literal_pattern, matching, operands
+
+LOG_IN = comment(
+    "authentication is enabled: add --user=root to each etcdctl command, and enter the password when asked"
 )
 
 

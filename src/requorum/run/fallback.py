@@ -25,7 +25,9 @@ class Section:
     commands: dict[str, tuple[str, ...]]
 
 
-def runbook(members: Sequence[PlanMember], hosts: Sequence[HostEvidence], run: str) -> tuple[Section, ...]:
+def runbook(
+    members: Sequence[PlanMember], hosts: Sequence[HostEvidence], run: str, *, auth_enabled: bool = False
+) -> tuple[Section, ...]:
     """Every step; ``run`` names the folders that it makes, and the new cluster's token."""
     cluster = ",".join(f"{member.config.name}={url}" for member in members for url in member.config.peer_urls)
 
@@ -33,6 +35,7 @@ def runbook(members: Sequence[PlanMember], hosts: Sequence[HostEvidence], run: s
         return {member.host: tuple(lines(member)) for member in members}
 
     bump = all(member.tools.can_bump for member in members)  # all must come to one revision
+    log_in = [by_hand.LOG_IN] if auth_enabled else []
     steps = {
         "Stop what writes to etcd": {host.name: _stop(host, run) for host in hosts},
         "Stop etcd, and keep it from starting": each(
@@ -50,7 +53,7 @@ def runbook(members: Sequence[PlanMember], hosts: Sequence[HostEvidence], run: s
             lambda one: _configure(one, run, cluster)
         ),
         "Start etcd on all hosts": each(lambda one: kinds.by_hand(one.deployment).start(one.deployment)),
-        "Check: every member is healthy, and all have one hash": each(_health),
+        "Check: every member is healthy, and all have one hash": each(lambda member: [*log_in, *_health(member)]),
         "Bring the rest back; afterwards restart kubelet on every other node": {
             host.name: _back(host, run) for host in hosts
         },

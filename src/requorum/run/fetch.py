@@ -6,7 +6,6 @@ say, and where a member's files and programs lie each host's own.
 
 import contextlib
 import json
-import shlex
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path
@@ -25,6 +24,7 @@ from requorum.inventory.inventory import Host, Inventory
 from requorum.procedures.values import Plan, PlanHost, PlanMember
 from requorum.run import formats, lock
 from requorum.run import journal as journals
+from requorum.shellwords import operand, quote
 from requorum.survey import at_hand, codec, places
 from requorum.survey.evidence import Place, Unknown
 
@@ -77,13 +77,13 @@ def _too_few(plan: Plan, knowing: Sequence[Told], members: Sequence[Told], conne
         locks = {told.host: Path(told.place.work, "lock.json") for told in knowing if told.place}
         held = [host for host, path in locks.items() if lock.read_at(connections[host], path).get("run") == plan.run]
         new = next((member.name for member in plan.members if member.role == "replace"), "")
-        again = f"requorum member replace {shlex.quote(new)}" if new else "requorum recover"
-        free = ", ".join(f"rm {shlex.quote(str(locks[host]))} on {host}" for host in held)
+        again = f"requorum member replace {operand(new)}" if new else "requorum recover"
+        free = ", ".join(f"rm {quote(str(locks[host]))} on {host}" for host in held)
         way = "as a rule such a run died while it locked its members, and has changed nothing; " + (
             f"if its process is gone: {free}; then {again}" if held else f"{again} begins a new one"
         )
     elif {host.name for host in plan.hosts} <= {*names}:
-        way = f"it is about {', '.join(names)} alone: name the inventory and --hosts {','.join(names)}"
+        way = f"it is about {', '.join(names)} alone: name the inventory and --hosts {quote(','.join(names))}"
     else:
         way = "--wait 10m waits for hosts that are still booting; on the machine where it was begun it goes on without this"
     return Refused(

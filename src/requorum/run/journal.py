@@ -28,6 +28,7 @@ from requorum.procedures.values import Plan, PlanMember, StepKind, work_of
 from requorum.procedures.without import without
 from requorum.run import formats
 from requorum.run.believed import Line, believed
+from requorum.shellwords import quote
 from requorum.state import state_folder
 from requorum.survey import codec
 
@@ -359,8 +360,8 @@ def _parsed(raw: bytes, path: str, number: int) -> Line:
     file = path.rpartition(":")[2]
     raise UsageError(
         f"{path}: line {number} is no line of a journal",
-        hint=f"mv {file} {file}.damaged, and type the command again: the run then goes by its other journals, here and beside "
-        f"each member's data",
+        hint=f"mv {quote(file)} {quote(file)}.damaged, and type the command again: the run then goes by its other "
+        "journals, here and beside each member's data",
     )
 
 

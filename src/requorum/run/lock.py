@@ -11,18 +11,19 @@ who finds that no connection of it is left on the host.
 import getpass
 import json
 import os
-import shlex
 import socket
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
+from requorum import shellwords
 from requorum.deployments.runnames import SHUTDOWN, is_power_run
 from requorum.errors import Locked, RequorumError
 from requorum.hosts import busy, files, processes
 from requorum.hosts.connection import Connection
 from requorum.procedures.values import PlanMember
 from requorum.run import formats, journal
+from requorum.shellwords import quote
 
 _LOOK = "find out whether a run is in progress (requorum status); if none is, remove that file and try again"
 
@@ -242,7 +243,10 @@ def _gate_own(held: dict[str, Any], run: str, *, take_over: bool, command: str) 
 def _way_out(host: Connection, member: PlanMember, run: str) -> str:
     """What ends the lock of another run; one of which nothing is left on the host but its lock can be taken up by nobody."""
     if not (journal.is_run_name(run) and host.call(files.there, path_of(member).with_name(run) / "plan.json")):
-        resume, remove = shlex.join(("requorum", "resume", run, "-i")), shlex.join(("rm", str(path_of(member))))
+        resume, remove = (
+            shellwords.join(("requorum", "resume", run, "-i")),
+            shellwords.join(("rm", str(path_of(member)))),
+        )
         return (
             f"nothing of that run lies there but its lock: if no host knows it ({resume} INVENTORY), and its process is gone: "
             f"{remove} on {member.host}"
@@ -251,8 +255,8 @@ def _way_out(host: Connection, member: PlanMember, run: str) -> str:
         return (
             "let that run end; if its process is certainly gone: requorum startup --take-over, or shutdown --take-over"
         )
-    where, run = "" if journal.known_here(run) else " -i INVENTORY", shlex.quote(run)
-    return f"requorum resume {run}{where} goes on with it, requorum rollback {run}{where} undoes it"
+    flags, run = "" if journal.known_here(run) else " -i INVENTORY", quote(run)
+    return f"requorum resume {run}{flags} goes on with it, requorum rollback {run}{flags} undoes it"
 
 
 def _mine(held: dict[str, Any]) -> bool:

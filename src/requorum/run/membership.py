@@ -5,6 +5,7 @@ import time
 from collections.abc import Sequence
 from typing import Any
 
+from requorum import shellwords
 from requorum.errors import RequorumError, Unreachable
 from requorum.etcd import output
 from requorum.hosts import programs
@@ -121,4 +122,4 @@ def ctl(context: Context, speakers: Sequence[PlanMember], *words: str) -> Any:
         if denials and not failed:
             raise denials[0]
         gate_quorum(context, speakers)
-    raise RequorumError(f"etcdctl {' '.join(words)}: {failed}")
+    raise RequorumError(f"etcdctl {shellwords.join(words)}: {failed}")

@@ -3,7 +3,6 @@
 The copies are never a run's only record of anything: any step can make them again, on any machine.
 """
 
-import shlex
 import shutil
 from collections.abc import Iterable
 from pathlib import Path
@@ -14,6 +13,7 @@ from requorum.hosts.everywhere import at_once
 from requorum.hosts.location import location
 from requorum.procedures.values import Plan
 from requorum.run.context import Context
+from requorum.shellwords import quote
 from requorum.state import state_folder
 from requorum.survey.copies import Mirror, Mirrored, Unreadable
 from requorum.verdict.values import Verdict
@@ -56,7 +56,7 @@ def way_back(plan: Plan, verdict: Verdict) -> str:
     """Return what to do when the copies show more than the plan knew. A new plan alone would say the same again."""
     back = f"requorum rollback {plan.run} lifts the fences"
     python = f"install python3 on {', '.join(plan.without_python)}, so that a new plan reads their dbs in full"
-    choices = " or ".join(f"requorum recover --source {shlex.quote(source.id)}" for source in verdict.sources[:3])
+    choices = " or ".join(f"requorum recover --source {quote(source.id)}" for source in verdict.sources[:3])
     return f"{back}; then {python}" + (f", or choose what to keep: {choices}" if choices else "")
 
 

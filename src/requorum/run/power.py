@@ -22,10 +22,7 @@ from requorum.reasons import Reason, add_warnings
 from requorum.run.by_hand import stop_pod
 from requorum.run.context import Context, folders_of
 from requorum.run.journal import Journal
-from requorum.shellwords import (
-    Line,
-    line,
-)
+from requorum.shellwords import Line, line
 from requorum.survey.live import port_of
 
 T = TypeVar("T")

@@ -4,6 +4,7 @@ from dataclasses import replace
 
 from requorum.procedures.values import Plan, Step, target_of
 from requorum.run import kinds
+from requorum.run.by_hand import LOG_IN
 from requorum.shellwords import Line, line, quote
 
 
@@ -40,7 +41,7 @@ def rest_as_text(plan: Plan, done: tuple[str, ...]) -> list[str]:
 
 
 def _phase_lines(plan: Plan, done: tuple[str, ...]) -> list[str]:
-    lines: list[str] = []
+    lines = [_on("", LOG_IN)] if plan.auth_enabled else []
     for number, phase in enumerate(plan.phases, 1):
         steps = [step for step in phase.steps if step.id not in done]
         if not steps:

@@ -4,6 +4,7 @@ from requorum.errors import RequorumError
 from requorum.hosts import files
 from requorum.procedures.values import Plan
 from requorum.run import mirrors, trial
+from requorum.shellwords import quote
 from requorum.survey.copies import ROOM_HINT
 from requorum.survey.evidence import DbEvidence, Place, Survey
 
@@ -14,7 +15,7 @@ def require_room(plan: Plan, survey: Survey) -> None:
     for member in plan.started if plan.source else ():
         need = trial.least_room(db, builds=member.name == plan.source_on)
         if member.place.free < need:
-            without = f"; or go on without it: --without {member.name}" if len(plan.members) > 2 else ""
+            without = f"; or go on without it: --without {quote(member.name)}" if len(plan.members) > 2 else ""
             raise RequorumError(
                 f"{member.name}: no room for the restored data: {need >> 20} MiB needed, {member.place.free >> 20} MiB free "
                 f"beside {member.place.data_dir} on {member.host}",

@@ -8,9 +8,7 @@ from typing import Generic, Literal, TypeVar
 from requorum.procedures.values import Plan, PlanHost, PlanMember, StepKind
 from requorum.run.context import Context
 from requorum.run.journal import Journal
-from requorum.shellwords import (
-    Line,
-)
+from requorum.shellwords import Line
 
 T = TypeVar("T", PlanMember, PlanHost, None)
 R = TypeVar("R")

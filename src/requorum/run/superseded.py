@@ -1,6 +1,5 @@
 """Find out whether something later has replaced a run's work. Rolling the run back would then take newer data out of service."""
 
-import shlex
 from collections.abc import Sequence
 from dataclasses import dataclass
 
@@ -13,6 +12,7 @@ from requorum.run.context import Context
 from requorum.run.holdings import Holding
 from requorum.run.order import LaterRun
 from requorum.run.steps import prove
+from requorum.shellwords import quote
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -61,10 +61,10 @@ def by_data(context: Context, current: Sequence[Holding]) -> Superseded | None:
 def refusal(run: str, found: Superseded) -> Refused:
     """Return the error for a rollback of a superseded run."""
     if found.rest:
-        flags = "".join(f" --without {shlex.quote(host)}" for host in found.hosts)
+        flags = "".join(f" --without {quote(host)}" for host in found.hosts)
         hint = f"to roll back only {', '.join(found.rest)}: requorum rollback {run}{flags}"
     elif found.first and not found.hosts:
-        hint = f"if you mean to undo that run too, start with it: requorum rollback {found.first}"
+        hint = f"if you mean to undo that run too, start with it: requorum rollback {quote(found.first)}"
     else:
         hint = f"this run can no longer be rolled back; requorum cleanup {run} deletes the data that it set aside"
     return Refused(

@@ -1,13 +1,13 @@
 """What a run is going to do on a member's disk, tried before anything depends on it: files moved there and back, room written."""
 
 from pathlib import Path
-from shlex import quote as q
 
 from requorum.errors import RequorumError
 from requorum.hosts import files, memberfiles
 from requorum.hosts.connection import Here
 from requorum.procedures.values import PlanMember
 from requorum.run.context import Context, parts
+from requorum.shellwords import quote
 
 LOG_BYTES = 64 << 20
 """etcd and etcdutl preallocate WAL files of this size."""
@@ -24,7 +24,7 @@ def try_disk(context: Context, member: PlanMember, room: int) -> None:
     for part in parts(context, member, "old"):
         if why := host.call(memberfiles.trial, Path(part.folder), Path(part.work), 0 if part.log else room):
             spared = context.plan.kind != "replace member" and len(context.plan.members) > 2
-            others = f"; or go on without it: --without {member.name}" if spared else ""
+            others = f"; or go on without it: --without {quote(member.name)}" if spared else ""
             raise RequorumError(
                 f"{member.name}: {why}", hint=f"make room there, or mend the disk, then type the command again{others}"
             )
@@ -32,7 +32,7 @@ def try_disk(context: Context, member: PlanMember, room: int) -> None:
     if path := host.call(memberfiles.locked, [Path(one) for one in changed]):
         raise RequorumError(
             f"{member.name}: {path} may not be changed (chattr +i or +a), and etcd is fenced and started by it",
-            hint=f"chattr -i -a {q(path)}, then type the command again",
+            hint=f"chattr -i -a {quote(path)}, then type the command again",
         )
 
 

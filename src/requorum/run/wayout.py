@@ -10,6 +10,7 @@ from requorum.run import hook_journal, kinds, staging
 from requorum.run import journal as journals
 from requorum.run.journal import Journal
 from requorum.run.membership import QuorumLost
+from requorum.shellwords import quote
 
 UNWRITABLE = (errno.EROFS, errno.ENOSPC, errno.EDQUOT, errno.EIO)
 
@@ -91,12 +92,12 @@ def hint_votes(journal: Journal, gone: Collection[str] = ()) -> str:
     once = f"once {', '.join(gone)} {'is' if len(gone) == 1 else 'are'} well again: {on}"
     if why_not_without(journal, gone):
         return once
-    return f"{once}; else {on}{''.join(f' --without {host}' for host in gone)} goes on with the others"
+    return f"{once}; else {on}{''.join(f' --without {quote(host)}' for host in gone)} goes on with the others"
 
 
 def hint_unbegun(plan: Plan, gone: Collection[str]) -> str:
     """What to type where hosts went before anything was changed, and their run with them; empty where the others are too few."""
-    off = "".join(f" --powered-off {host}" for host in gone)
+    off = "".join(f" --powered-off {quote(host)}" for host in gone)
     are = "is" if len(gone) == 1 else "are"
     if plan.kind == "replace member" or plan.switches:
         again = f"once {', '.join(gone)} {are} back, rerun this command"
@@ -138,13 +139,13 @@ def hint(journal: Journal, gone: Collection[str] = (), unwritable: Collection[st
     # A new recovery can still read a disk that is only unwritable, so it loses less than this run would without it.
     source_readable = staging.builds_on(journal, unwritable) and not kinds.data_moved(journal)
     if not why_not_without(journal, gone) and not source_readable:
-        without = "".join(f" --without {host}" for host in gone)
+        without = "".join(f" --without {quote(host)}" for host in gone)
         return f"{once}; else {on}{without} goes on with the others, or {back}"
     quorum_holds = journal.plan.kind == "replace member" and (
         unwritable or (journal.plan.adds_member and journal.plan.replaced.host in gone)
     )
     if len(left) * 2 > len(journal.plan.members) and not quorum_holds:
-        flags = "".join(f" --{'without' if host in unwritable else 'powered-off'} {host}" for host in gone)
+        flags = "".join(f" --{'without' if host in unwritable else 'powered-off'} {quote(host)}" for host in gone)
         return f"{once}; else {back}, and requorum recover{flags} then begins anew with the others"
     return f"{once}; else {back}"
 
@@ -153,7 +154,7 @@ def _hint_power(journal: Journal, gone: Collection[str]) -> str:
     run = journal.plan.run
     if journal.state:
         return "requorum startup switches everything on, requorum shutdown off (with --poweroff the machines, too)"
-    others = f" ({' '.join(f'--without {host}' for host in gone)}: with the others)" if gone else ""
+    others = f" ({' '.join(f'--without {quote(host)}' for host in gone)}: with the others)" if gone else ""
     if journal.plan.kind == "startup":
         return f"requorum resume {run} judges the disks again, and goes on{others}"
     return f"requorum resume {run} goes on{others}, requorum rollback {run} switches everything back on"

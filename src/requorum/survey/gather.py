@@ -4,7 +4,6 @@ import dataclasses
 import datetime
 import os
 import secrets
-import shlex
 import time
 from collections.abc import Callable, Sequence
 from functools import partial
@@ -27,6 +26,7 @@ from requorum.hosts import net, units
 from requorum.hosts.connection import Connection, Connections, Here
 from requorum.hosts.location import location
 from requorum.inventory.inventory import Host, Inventory
+from requorum.shellwords import quote
 from requorum.survey import (
     at_hand,
     beyond,
@@ -138,7 +138,7 @@ async def survey_dirs(
     inner: dict[Path, str] = {}
     for path in (path.absolute() for path in dirs):
         if _looks_like_an_inventory(path):
-            hint = f"requorum survey -i {shlex.quote(str(path))}"
+            hint = f"requorum survey -i {quote(str(path))}"
             raise UsageError(f"{path} looks like an inventory, not a data dir or a snapshot", hint=hint)
         try:
             kind = datadir.kind_of(str(path))

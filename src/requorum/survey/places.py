@@ -9,10 +9,10 @@ import os
 from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
-from shlex import quote as q
 
 from requorum.etcdfiles.datadir import Layout
 from requorum.hosts import files, memberfiles, trees
+from requorum.shellwords import quote
 from requorum.survey import causes
 from requorum.survey.evidence import Place, Unknown
 
@@ -119,14 +119,14 @@ def _obstacle(folders: list[str], own: list[str]) -> Obstacle:
             return is_link(path, os.path.realpath(path)) if os.path.exists(path) else is_empty_link(path)
         if path in points:
             return Obstacle(
-                why=f"{path} is a mount", remedy=f"umount {q(path)}, put the file itself there, then plan again"
+                why=f"{path} is a mount", remedy=f"umount {quote(path)}, put the file itself there, then plan again"
             )
     for path in [folder for folder in folders if os.path.isdir(folder)]:
         if os.statvfs(path).f_flag & os.ST_RDONLY:
             return read_only(path)
     if path := memberfiles.locked([Path(one) for one in (*folders, *own)]):
         return Obstacle(
-            why=f"{path} may not be changed (chattr +i or +a)", remedy=f"chattr -i -a {q(path)}, then plan again"
+            why=f"{path} may not be changed (chattr +i or +a)", remedy=f"chattr -i -a {quote(path)}, then plan again"
         )
     return Obstacle()
 
@@ -143,7 +143,7 @@ def not_mounted(empty: Sequence[Folder], wanted: Sequence[str]) -> Obstacle | No
             path = max(missing, key=len)
             return Obstacle(
                 why=f"/etc/fstab wants a disk at {path}, and none is mounted there: its data may be on that disk",
-                remedy=f"mount {q(path)}, then plan again; if that disk is gone for good, take its line out of /etc/fstab first",
+                remedy=f"mount {quote(path)}, then plan again; if that disk is lost, first remove it from /etc/fstab",
             )
     return None
 
@@ -160,7 +160,8 @@ def is_link(path: str, target: str) -> Obstacle:
     """A link in the place of a file: etcd itself replaces such a link by a file (at a defragmentation, or a snapshot)."""
     return Obstacle(
         why=f"{path} is a link to {target}; a folder may be a link, a file of etcd's may not",
-        remedy=f"put the file itself there, with etcd stopped: cp -p --remove-destination {q(target)} {q(path)}; then plan again",
+        remedy=f"put the file itself there, with etcd stopped: "
+        f"cp -p --remove-destination {quote(target)} {quote(path)}; then plan again",
     )
 
 
@@ -168,13 +169,13 @@ def is_empty_link(path: str) -> Obstacle:
     """A link in the place of a file, with nothing behind it: its disk is not mounted, or it leads to itself."""
     return Obstacle(
         why=f"{path} is a link, and nothing is behind it",
-        remedy=f"mount the disk that it leads to (readlink {q(path)}), or remove it if there is none; then plan again",
+        remedy=f"mount the disk that it leads to (readlink {quote(path)}), or remove it if there is none; then plan again",
     )
 
 
 def read_only(path: str) -> Obstacle:
     """A file system that the kernel, or somebody, has made read-only."""
-    again = f'mount -o remount,rw "$(findmnt -no TARGET -T {q(path)})"'
+    again = f'mount -o remount,rw "$(findmnt -no TARGET -T {quote(path)})"'
     return Obstacle(
         why=f"{path} is on a read-only file system",
         remedy=f"find out why (dmesg) and repair it; then: {again}; then plan again",

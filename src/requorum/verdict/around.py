@@ -1,11 +1,12 @@
 """What lies around the members' data, as findings, and what it forbids. Pure."""
 
 import functools
-import shlex
 from collections.abc import Callable, Iterator, Sequence
 from typing import Concatenate, ParamSpec, TypeVar
 
+from requorum import shellwords
 from requorum.errors import Refused
+from requorum.shellwords import quote
 from requorum.survey.around_values import (
     CUT_OFF_LOG,
     DB,
@@ -166,7 +167,7 @@ def _folder(member: MemberEvidence, folder: FoundFolder) -> tuple[FindingCode, L
     reach = f"its log goes to term {folder.last_term}, index {folder.last_index}" if folder.last_index else "no log"
     reach += f", its db to revision {folder.revision}" if folder.db and not folder.note else ", no usable db"
     named = f" (named in {folder.named_in})" if folder.named_in else ""
-    use = f"requorum survey {shlex.quote(folder.path)} looks at it, requorum rebuild {shlex.quote(folder.path)} -o FILE uses it"
+    use = f"requorum survey {quote(folder.path)} looks at it, requorum rebuild {quote(folder.path)} -o FILE uses it"
     if log is None and db is None:
         text = (
             f"its data dir {member.data_dir} holds no data, but {folder.path}{named} does, {whose}: {reach}. Was the "
@@ -194,10 +195,10 @@ def _half_done(survey: Survey) -> Iterator[Finding]:
 
 
 def _way_out(run: str, those: Sequence[tuple[MemberEvidence, FoundRun]]) -> str:
-    typed = shlex.quote(run)  # a host's word
+    quoted = quote(run)  # a host's word
     if any(one.state == "rolling back" for _, one in those):
-        return f"requorum rollback {typed} goes on with that"
-    return f"requorum resume {typed} goes on with it, requorum rollback {typed} puts the data back"
+        return f"requorum rollback {quoted} goes on with that"
+    return f"requorum resume {quoted} goes on with it, requorum rollback {quoted} puts the data back"
 
 
 def moved_away(survey: Survey) -> str:
@@ -304,7 +305,7 @@ def _held(member: MemberEvidence, found: Around) -> str:
         return (
             f"its etcd (pid {pid}) runs on files in {folder}, no longer in its data dir {member.data_dir}: its next start finds "
             f"none of them, and begins empty. Stop it, keep it from being started, and move them back; a snapshot comes of them "
-            f"then by requorum rebuild {shlex.quote(folder)} -o FILE"
+            f"then by requorum rebuild {quote(folder)} -o FILE"
         )
     lost = _some([file.path for file in found.held])
     return (
@@ -319,18 +320,20 @@ def _rescue(member: MemberEvidence, around: Around) -> str:
     saved = f"{member.data_dir.rstrip('/').rpartition('/')[0]}/{member.name}-held"
     names = {file.path.rsplit("/", 1)[-1]: file.fd for file in around.held if file.pid == pid}
     commands = [
-        shlex.join(["mkdir", "-p", *(f"{top}/member/{part}" for top in (member.data_dir, saved) for part in _PARTS)])
+        shellwords.join(
+            ["mkdir", "-p", *(f"{top}/member/{part}" for top in (member.data_dir, saved) for part in _PARTS)]
+        )
     ]
     commands.append(f"kill -STOP {pid}")
     for name, fd in names.items():
         part = "snap" if name == "db" else "wal"
-        commands.append(f"cp /proc/{pid}/fd/{fd} {shlex.quote(f'{saved}/member/{part}/{name}')}")
+        commands.append(f"cp /proc/{pid}/fd/{fd} {quote(f'{saved}/member/{part}/{name}')}")
     if "db" not in names:
-        commands.append(shlex.join(["cp", f"{member.data_dir}/member/snap/db", f"{saved}/member/snap/"]))
+        commands.append(shellwords.join(["cp", f"{member.data_dir}/member/snap/db", f"{saved}/member/snap/"]))
     if set(names) <= {"db"}:
-        commands.append(f"cp {shlex.quote(member.wal_dir)}/*.wal {shlex.quote(f'{saved}/member/wal/')}")
+        commands.append(f"cp {quote(member.wal_dir)}/*.wal {quote(f'{saved}/member/wal/')}")
     commands.append(f"kill -CONT {pid}")
-    return f"{'; '.join(commands)}. A snapshot comes of that by requorum rebuild {shlex.quote(saved)} -o FILE"
+    return f"{'; '.join(commands)}. A snapshot comes of that by requorum rebuild {quote(saved)} -o FILE"
 
 
 def refusal(survey: Survey) -> str:

@@ -1,8 +1,8 @@
 """Report writes that a rollback took out of service. They are on disk, but in no source, so a loss must not hide them. Pure."""
 
-import shlex
 from collections.abc import Sequence
 
+from requorum.shellwords import quote
 from requorum.survey.around_values import Around, FoundRun
 from requorum.survey.evidence import Survey
 from requorum.verdict.values import Finding, RolledBackWrites, Source
@@ -81,7 +81,7 @@ def findings(survey: Survey) -> list[Finding]:
             level="warning",
             subject="cluster",
             text=f"the rollback of run {run} took {counted(count)} out of service, and no source includes them; to bring them "
-            f"back, run: requorum rollback {shlex.quote(run)} --undo",
+            f"back, run: requorum rollback {quote(run)} --undo",
         )
         for run, count in writes(survey).items()
     ]

@@ -6,12 +6,7 @@ from collections.abc import Mapping
 from requorum.deployments.config import MemberConfig
 from requorum.deployments.container.values import ContainerDeployment
 from requorum.deployments.systemd import by_hand as systemd
-from requorum.shellwords import (
-    THEN,
-    Line,
-    line,
-    operands,
-)
+from requorum.shellwords import THEN, Line, line, operands
 
 
 def fence_at(deployment: ContainerDeployment) -> str:

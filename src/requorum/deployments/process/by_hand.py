@@ -5,15 +5,7 @@ from collections.abc import Mapping
 from requorum.deployments.config import MemberConfig
 from requorum.deployments.process.values import ProcessDeployment
 from requorum.hosts import files
-from requorum.shellwords import (
-    BACKGROUND,
-    INTO,
-    Line,
-    Syntax,
-    comment,
-    line,
-    literal_pattern,
-)
+from requorum.shellwords import BACKGROUND, INTO, Line, Syntax, comment, line, literal_pattern
 
 
 def fence_at(deployment: ProcessDeployment) -> str:

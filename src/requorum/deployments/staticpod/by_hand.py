@@ -6,14 +6,7 @@ from pathlib import Path
 from requorum.deployments import parked
 from requorum.deployments.config import MemberConfig
 from requorum.deployments.staticpod.values import StaticPodDeployment
-from requorum.shellwords import (
-    THEN,
-    Line,
-    comment,
-    line,
-    matching,
-    operands,
-)
+from requorum.shellwords import THEN, Line, comment, line, matching, operands
 
 CTR = ("ctr", "-n", "k8s.io")
 

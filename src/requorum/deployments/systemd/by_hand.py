@@ -6,14 +6,7 @@ from pathlib import Path
 from requorum.deployments.config import MemberConfig
 from requorum.deployments.systemd.values import SystemdDeployment
 from requorum.hosts import files
-from requorum.shellwords import (
-    INTO,
-    THEN,
-    Line,
-    comment,
-    line,
-    operands,
-)
+from requorum.shellwords import INTO, THEN, Line, comment, line, operands
 
 RELOAD = ("systemctl", "daemon-reload")
 

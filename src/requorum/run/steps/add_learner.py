@@ -8,11 +8,7 @@ from requorum.run import membership
 from requorum.run.by_hand import ctl
 from requorum.run.context import Context
 from requorum.run.steptype import StepType
-from requorum.shellwords import (
-    Line,
-    line,
-    operands,
-)
+from requorum.shellwords import Line, line, operands
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -14,10 +14,7 @@ from requorum.run.context import Context
 from requorum.run.power import Outcome
 from requorum.run.steps import save_snapshot, ship
 from requorum.run.steptype import StepType
-from requorum.shellwords import (
-    Line,
-    line,
-)
+from requorum.shellwords import Line, line, quote
 from requorum.survey import disks
 from requorum.survey.evidence import SHUTDOWN, Checked, DbEvidence
 
@@ -50,7 +47,7 @@ def _everywhere(context: Context) -> Outcome:
     db = host.call(disks.read_snapshot, str(path), owner.host, in_full=True).db
     if not isinstance(db, DbEvidence) or not db.sound:
         raise RequorumError(
-            f"the snapshot that {owner.name} gave is damaged", hint=f"requorum inspect {path} shows how"
+            f"the snapshot that {owner.name} gave is damaged", hint=f"requorum inspect {quote(path)} shows how"
         )
     copies = [(member, str(context.work(member) / NAME)) for member in context.members]
     ship.send(

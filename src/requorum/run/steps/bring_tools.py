@@ -12,9 +12,7 @@ from requorum.hosts.connection import Connection, Here
 from requorum.procedures.values import Plan, PlanMember, work_of
 from requorum.run.context import Context
 from requorum.run.steptype import StepType
-from requorum.shellwords import (
-    Line,
-)
+from requorum.shellwords import Line
 
 LINK_SECONDS = 10.0
 

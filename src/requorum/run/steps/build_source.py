@@ -17,11 +17,7 @@ from requorum.run import mirrors
 from requorum.run.context import Context, still_fenced
 from requorum.run.steptype import StepType
 from requorum.run.trial import least_room
-from requorum.shellwords import (
-    Line,
-    comment,
-    line,
-)
+from requorum.shellwords import Line, comment, line
 from requorum.survey import merging
 from requorum.survey.evidence import Piece
 from requorum.verdict.fromsnapshots import WORKBENCH

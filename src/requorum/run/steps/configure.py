@@ -8,9 +8,7 @@ from requorum.procedures.values import Plan, PlanMember
 from requorum.run import leftovers
 from requorum.run.context import Context, folders_of, nothing_runs, take_out_written
 from requorum.run.steptype import StepType
-from requorum.shellwords import (
-    Line,
-)
+from requorum.shellwords import Line
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

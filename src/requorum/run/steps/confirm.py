@@ -11,10 +11,7 @@ from requorum.run.steps import pin_images
 from requorum.run.steps.build_source import built as built_in
 from requorum.run.steps.restore_beside import audit_of
 from requorum.run.steptype import StepType
-from requorum.shellwords import (
-    Line,
-    comment,
-)
+from requorum.shellwords import Line, comment
 from requorum.survey.bumps import at_most
 from requorum.verdict import rolled_back
 from requorum.verdict.words import loss_text

@@ -9,11 +9,7 @@ from requorum.hosts import files, memberfiles
 from requorum.procedures.values import Plan, PlanMember, parts_of
 from requorum.run.context import Context, parts, still_fenced
 from requorum.run.steptype import StepType
-from requorum.shellwords import (
-    Line,
-    chain,
-    line,
-)
+from requorum.shellwords import Line, chain, line
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -12,9 +12,7 @@ from requorum.run.alive import refuse_living
 from requorum.run.context import Context, folders_of
 from requorum.run.steps import start
 from requorum.run.steptype import StepType
-from requorum.shellwords import (
-    Line,
-)
+from requorum.shellwords import Line
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -8,10 +8,7 @@ from requorum.procedures.values import Plan
 from requorum.run.context import Context
 from requorum.run.steps import save_snapshot
 from requorum.run.steptype import StepType
-from requorum.shellwords import (
-    Line,
-    comment,
-)
+from requorum.shellwords import Line, comment
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

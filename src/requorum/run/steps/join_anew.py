@@ -26,9 +26,7 @@ from requorum.run.steps import (
     start_services,
 )
 from requorum.run.steptype import StepType
-from requorum.shellwords import (
-    Line,
-)
+from requorum.shellwords import Line
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

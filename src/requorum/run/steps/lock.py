@@ -16,11 +16,7 @@ from requorum.run.context import Context
 from requorum.run.steps import pin_images
 from requorum.run.steptype import StepType
 from requorum.run.trial import room_for, try_disk
-from requorum.shellwords import (
-    Line,
-    Syntax,
-    line,
-)
+from requorum.shellwords import Line, Syntax, line
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -4,7 +4,6 @@ What it promises less than the plan that the operator agreed to is asked about b
 asked, the run ends here.
 """
 
-import shlex
 from collections.abc import Sequence
 from dataclasses import replace
 from pathlib import Path
@@ -25,11 +24,7 @@ from requorum.reasons import reasons_of, with_warnings
 from requorum.run import mirrors
 from requorum.run.context import Context
 from requorum.run.steptype import StepType
-from requorum.shellwords import (
-    Line,
-    comment,
-    line,
-)
+from requorum.shellwords import Line, comment, line, quote
 from requorum.survey import gather
 from requorum.survey.around_values import Around
 from requorum.survey.evidence import MemberEvidence, Place, Survey
@@ -57,7 +52,7 @@ def do(context: Context, _: None) -> LastLook:
     verdict = decide(survey)
     changed = f"etcd is fenced on {', '.join(member.name for member in context.members)}; no member's data was changed"
     back = f"requorum rollback {agreed.run} lifts the fences, then plan again: the new plan says what the disks say now"
-    if off := "".join(f" --powered-off {shlex.quote(host)}" for host in context.journal.left_out):
+    if off := "".join(f" --powered-off {quote(host)}" for host in context.journal.left_out):
         back = f"requorum rollback {agreed.run} lifts the fences, and requorum recover{off} then begins anew with the others"
     elif agreed.without_python:
         back = mirrors.way_back(agreed, verdict)

@@ -10,10 +10,7 @@ from requorum.run.by_hand import moved
 from requorum.run.context import Context, put_in, still_fenced, take_out_written
 from requorum.run.steps.restore_beside import own, restored_db
 from requorum.run.steptype import StepType
-from requorum.shellwords import (
-    Line,
-    line,
-)
+from requorum.shellwords import Line, line
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

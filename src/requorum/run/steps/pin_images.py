@@ -15,12 +15,7 @@ from requorum.run.context import Context
 from requorum.run.journal import Journal
 from requorum.run.steptype import StepType
 from requorum.run.trial import room_for
-from requorum.shellwords import (
-    Line,
-    comment,
-    line,
-    operands,
-)
+from requorum.shellwords import Line, comment, line, operands
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -12,11 +12,7 @@ from requorum.run.context import Context, still_fenced
 from requorum.run.steps import copy_aside, pin_images
 from requorum.run.steptype import StepType
 from requorum.run.trial import START_BYTES, try_disk
-from requorum.shellwords import (
-    Line,
-    comment,
-    line,
-)
+from requorum.shellwords import Line, comment, line
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

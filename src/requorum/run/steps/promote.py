@@ -9,10 +9,7 @@ from requorum.run import membership
 from requorum.run.by_hand import ctl
 from requorum.run.context import Context
 from requorum.run.steptype import StepType
-from requorum.shellwords import (
-    Line,
-    line,
-)
+from requorum.shellwords import Line, line
 from requorum.survey import live
 from requorum.survey.endpoint import Denied
 from requorum.survey.evidence import LiveEvidence

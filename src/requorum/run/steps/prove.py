@@ -12,11 +12,7 @@ from requorum.run import membership, room
 from requorum.run.by_hand import ctl
 from requorum.run.context import Context
 from requorum.run.steptype import StepType
-from requorum.shellwords import (
-    Line,
-    chain,
-    line,
-)
+from requorum.shellwords import Line, chain, line
 from requorum.survey.endpoint import Denied
 
 ALONE_SECONDS = 15.0
@@ -80,7 +76,7 @@ def do(context: Context, _: None) -> Proof:
     made = room.make(context, context.asked(), proof) if proof.hash else ()
     if made:
         proof = prove.compare(context.asked(), context.least_revision, quiet=quiet, later=later)
-    if context.plan.kind != "replace member":
+    if context.plan.kind != "replace member" and proof.hash:
         proof = replace(proof, notes=(*proof.notes, *aftercare.look(context.asked()[0])))
     proof = add_warnings(proof, *told, *made)
     plan = context.plan

@@ -10,9 +10,7 @@ from requorum.reasons import Reason, add_warnings, reasons_of, with_warnings
 from requorum.run.context import Context
 from requorum.run.steps import prove as proof_step
 from requorum.run.steptype import StepType
-from requorum.shellwords import (
-    Line,
-)
+from requorum.shellwords import Line
 from requorum.survey.endpoint import Denied
 from requorum.survey.poweroff_values import PowerOff
 

@@ -18,11 +18,7 @@ from requorum.procedures.values import Plan
 from requorum.run.by_hand import below, ctl
 from requorum.run.context import Context
 from requorum.run.steptype import StepType
-from requorum.shellwords import (
-    BACKGROUND,
-    Line,
-    line,
-)
+from requorum.shellwords import BACKGROUND, Line, line
 from requorum.survey.endpoint import Denied
 
 BEGIN_SECONDS = 60.0

@@ -9,9 +9,7 @@ from requorum.procedures.values import Plan, PlanMember, parts_of
 from requorum.run.by_hand import moved
 from requorum.run.context import Context, parts, put_in, still_fenced, take_out
 from requorum.run.steptype import StepType
-from requorum.shellwords import (
-    Line,
-)
+from requorum.shellwords import Line
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

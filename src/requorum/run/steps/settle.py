@@ -17,12 +17,7 @@ from requorum.run import power
 from requorum.run.by_hand import ctl
 from requorum.run.context import Context
 from requorum.run.steptype import StepType
-from requorum.shellwords import (
-    Line,
-    comment,
-    join,
-    line,
-)
+from requorum.shellwords import Line, comment, join, line
 from requorum.survey.live import port_of
 
 QUIET_SECONDS = 0.2

@@ -11,16 +11,7 @@ from requorum.run.context import Context
 from requorum.run.steps import restore_beside
 from requorum.run.steps.restore_beside import Restored, own, restored_db
 from requorum.run.steptype import StepType
-from requorum.shellwords import (
-    INTO,
-    PIPE,
-    Line,
-    Syntax,
-    comment,
-    join,
-    line,
-    operands,
-)
+from requorum.shellwords import INTO, PIPE, Line, Syntax, comment, join, line, operands
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -9,9 +9,7 @@ from requorum.procedures.values import Plan, PlanMember
 from requorum.run.context import Context, folders_of
 from requorum.run.steps import pin_images
 from requorum.run.steptype import StepType
-from requorum.shellwords import (
-    Line,
-)
+from requorum.shellwords import Line
 
 APART = 0.7
 """Seconds between two starts. With the initial corruption check, which Kubespray switches on, members that start at the

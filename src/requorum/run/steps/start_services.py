@@ -14,12 +14,7 @@ from requorum.run.by_hand import restore_pod
 from requorum.run.context import Context
 from requorum.run.steps import pin_images, stop_services
 from requorum.run.steptype import StepType
-from requorum.shellwords import (
-    THEN,
-    Line,
-    comment,
-    line,
-)
+from requorum.shellwords import THEN, Line, comment, line
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

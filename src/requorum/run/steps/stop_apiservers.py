@@ -5,9 +5,7 @@ from requorum.procedures.values import Plan, PlanHost
 from requorum.run import power
 from requorum.run.context import Context
 from requorum.run.steptype import StepType
-from requorum.shellwords import (
-    Line,
-)
+from requorum.shellwords import Line
 
 
 def by_hand(_: Plan, host: PlanHost) -> tuple[Line, ...]:

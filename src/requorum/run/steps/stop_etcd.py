@@ -5,28 +5,35 @@ missed them all.
 """
 
 from requorum.deployments import kinds
+from requorum.deployments.systemd.by_hand import systemctl
 from requorum.hosts.everywhere import at_once
 from requorum.procedures.values import Plan, PlanMember
 from requorum.reasons import Reason, add_warnings
 from requorum.run import power
 from requorum.run.context import Context
 from requorum.run.steptype import StepType
+from requorum.shellwords import (
+    Line,
+    comment,
+    line,
+)
 from requorum.survey import health
 from requorum.survey.evidence import Unknown
 
 ALONE_SECONDS = 2.0
 
 
-def by_hand(plan: Plan, _: None) -> tuple[str, ...]:
-    def stop(member: PlanMember) -> str:
+def by_hand(plan: Plan, _: None) -> tuple[Line, ...]:
+    def stop(member: PlanMember) -> tuple[Line, ...]:
+        where = f"on {member.host}"
         if plan.power.hold:
-            return "; ".join(
-                line.partition("  #")[0] for line in kinds.by_hand(member.deployment).fence(member.deployment, plan.run)
-            )
-        own = [unit for unit in member.deployment.units if not member.pod_image]
-        return f"systemctl stop {' '.join(own)}" if own else f"fuser -k -TERM {member.place.snap_dir}/db"
+            return (comment(where), *kinds.by_hand(member.deployment).fence(member.deployment, plan.run))
+        if member.deployment.units and not member.pod_image:
+            return (line(*systemctl("stop", *member.deployment.units), note=where),)
+        return (line("fuser", "-k", "-TERM", f"{member.place.snap_dir}/db", note=where),)
 
-    return ("# the followers; a second later the leader", *(f"{stop(one)}  # on {one.host}" for one in plan.started))
+    commands = (command for member in plan.started for command in stop(member))
+    return (comment("the followers; a second later the leader"), *commands)
 
 
 def do(context: Context, _: None) -> power.Outcome:

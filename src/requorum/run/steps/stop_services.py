@@ -15,10 +15,7 @@ from requorum.run.alive import refuse_living
 from requorum.run.by_hand import fence_pod, stop_pod
 from requorum.run.context import Context
 from requorum.run.steptype import StepType
-from requorum.shellwords import (
-    Line,
-    line,
-)
+from requorum.shellwords import Line, line
 from requorum.survey.evidence import Service
 
 

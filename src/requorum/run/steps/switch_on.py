@@ -6,9 +6,7 @@ from requorum.procedures.values import Plan, PlanMember
 from requorum.run.context import Context
 from requorum.run.steps import start, stop_services
 from requorum.run.steptype import StepType
-from requorum.shellwords import (
-    Line,
-)
+from requorum.shellwords import Line
 from requorum.survey.evidence import is_power_run
 
 

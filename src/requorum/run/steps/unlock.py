@@ -8,10 +8,7 @@ from requorum.procedures.values import Plan, PlanMember
 from requorum.run import lock
 from requorum.run.context import Context
 from requorum.run.steptype import StepType
-from requorum.shellwords import (
-    Line,
-    line,
-)
+from requorum.shellwords import Line, line
 from requorum.survey import poweroff
 
 

@@ -9,11 +9,7 @@ from requorum.procedures.values import Plan, PlanHost, images_of
 from requorum.run.context import Context
 from requorum.run.steps import pin_images
 from requorum.run.steptype import StepType
-from requorum.shellwords import (
-    Line,
-    line,
-    operands,
-)
+from requorum.shellwords import Line, line, operands
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

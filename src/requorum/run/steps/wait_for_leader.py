@@ -7,10 +7,7 @@ from requorum.proof import prove
 from requorum.run.by_hand import ctl
 from requorum.run.context import Context
 from requorum.run.steptype import StepType
-from requorum.shellwords import (
-    Line,
-    line,
-)
+from requorum.shellwords import Line, line
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -1,0 +1,50 @@
+"""No message formats a name or a path into a suggested command without quoting it."""
+
+import ast
+import re
+from pathlib import Path
+
+import requorum
+from requorum.cli import suggestions
+
+SOURCE = Path(requorum.__file__).parent
+QUOTED = re.compile(r"(?<![\w.])(shellwords\.)?(quote|join|operand)\(|(\b|_)(quoted|flags)$")
+"""A call of requorum.shellwords, or a variable that is named for holding its result."""
+HARMLESS = re.compile(r"(\b|_)(run|pid|fd|seed|bump|revision|writes|seconds|[A-Z_]{2,})\b[^.]*$")
+"""Numbers, constants, and run names, which are validated where they enter."""
+OPTION = re.compile(r"(?<![\w-])(--(without|with|powered-off|source|snapshot|cluster|confirm|hosts)|-i) $")
+"""An option that a hint suggests without its command."""
+
+
+def unquoted(tree):
+    """Yield each expression that an f-string puts into a command as it is."""
+    for string in ast.walk(tree):
+        if not isinstance(string, ast.JoinedStr):
+            continue
+        text, holes = "", []
+        for part in string.values:
+            if isinstance(part, ast.FormattedValue) and not part.format_spec:
+                holes.append((len(text), part.value))
+            text += part.value if isinstance(part, ast.Constant) else "/X"
+        commands = [
+            found for found in suggestions.find(text) if not text.startswith(("etcd /", "etcdutl /"), found.start)
+        ]
+        for offset, value in holes:
+            inside = OPTION.search(text[:offset]) or any(found.start < offset < found.end for found in commands)
+            if inside and not QUOTED.search(code := ast.unparse(value)) and not HARMLESS.search(code):
+                yield value
+
+
+def test_the_check_finds_an_unquoted_name():
+    code = 'f"{host} is full: mv {path} {quote(other)}, or pass --without {member.name}"'
+    assert list(map(ast.unparse, unquoted(ast.parse(code)))) == ["path", "member.name"]
+
+
+def test_every_name_in_a_suggested_command_is_quoted():
+    found = [
+        f"{path.relative_to(SOURCE)}:{value.lineno}: {ast.unparse(value)}"
+        for path in sorted(SOURCE.rglob("*.py"))
+        if path.name != "openssh.py"  # its ProxyCommand is run, not printed
+        for value in unquoted(ast.parse(path.read_text()))
+    ]
+    assert not found, "\n".join(found)
