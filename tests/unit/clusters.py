@@ -14,7 +14,7 @@ from .evidence import CLUSTER, IDLE, TOOLS, alive, db, log, member, peers, sound
 UNKNOWN = Unknown(code="failed", unknown="not readable")
 RUNNING = replace(IDLE, pids=(42,))
 POD = StaticPodDeployment(
-    manifest="/manifests/etcd.yaml", image="etcd:3.5.30-0", socket="/run/containerd/containerd.sock"
+    manifests=("/manifests/etcd.yaml",), image="etcd:3.5.30-0", socket="/run/containerd/containerd.sock"
 )
 KUBELET = Service(unit="kubelet.service", active="active", wanted=True)
 EXPIRED = Certificate(path="/pki/server.crt", not_after=-1)

@@ -17,6 +17,7 @@ from requorum.inventory.ansible import settings
 from requorum.inventory.fields import CONTROL, Field, Invalid
 from requorum.inventory.inventory import Host, Inventory
 from requorum.inventory.kubespray import DERIVED_GROUPS, KubesprayHost, kubespray_hosts
+from requorum.shellwords import quote
 
 DEFAULTS = ("requorum.yaml", "inventory.yaml")
 _BOTH = ("etcd", "control-plane")
@@ -42,7 +43,7 @@ def open_inventory(
     if cluster:
         return found if cluster == found.cluster else own.of_another(found, cluster)
     beside = tuple(
-        f"these hosts run another cluster, {name}, which is not looked at now: --cluster {name}"
+        f"these hosts run another cluster, {name}, which is not looked at now: --cluster {quote(name)}"
         for name in found.others
     )
     return replace(found, notes=(*found.notes, *beside))
@@ -176,9 +177,9 @@ def _address(host: KubesprayHost) -> Address:
 def _plain(hosts: str, user: str, key: str) -> Inventory:
     names = [name.strip() for name in hosts.split(",") if name.strip()]
     if not names or any(name.startswith("-") for name in names):
-        raise UsageError(f"--hosts {hosts!r} names no host")
+        raise UsageError(f"--hosts {quote(hosts)} names no host")
     if any(map(CONTROL.search, names)):
-        raise UsageError(f"--hosts {hosts!r} contains a control character", hint="separate the hosts with commas")
+        raise UsageError(f"--hosts {quote(hosts)} contains a control character", hint="separate the hosts with commas")
     found = []
     for name in names:
         own_user, _, host = name.rpartition("@")

@@ -11,6 +11,7 @@ import stat
 from pathlib import Path
 
 from requorum.errors import Refused
+from requorum.shellwords import quote
 
 
 def must_be_own(path: Path) -> None:
@@ -20,7 +21,7 @@ def must_be_own(path: Path) -> None:
             f"./{path.name} is not taken by default: {why}, and an inventory says what runs on this machine",
             code="inventory-not-trusted",
             changed="nothing was changed",
-            hint=f"read it; if it is yours, name it: -i {path.name}",
+            hint=f"read it; if it is yours, name it: -i {quote(path.name)}",
         )
 
 

@@ -5,11 +5,12 @@ An admission webhook that must not fail, and that a pod of the cluster serves, k
 good (kubernetes#86812). Both are pointed out, nothing is changed.
 """
 
-import shlex
 from collections.abc import Sequence
 from typing import Any
 
+from requorum import shellwords
 from requorum.etcdfiles import protowire
+from requorum.shellwords import quote
 
 REGISTRY = "/registry/"
 MASTERS = "/registry/masterleases/"
@@ -21,7 +22,7 @@ def master_note(key: str, flags: Sequence[str]) -> str:
     """What to do about the record of an API server that has no lease; ``flags`` are etcdctl's."""
     return (
         f"the record of API server {key.rpartition('/')[2]} has no lease that would ever end it; if none runs "
-        f"there: etcdctl {shlex.join(flags)} del {shlex.quote(key)}"
+        f"there: etcdctl {shellwords.join(flags)} del {quote(key)}"
     )
 
 
@@ -39,7 +40,7 @@ def webhook_notes(key: str, value: bytes) -> tuple[str, ...]:
         return ()
     note = (
         f"{kind} {name} refuses requests while {', '.join(served)} does not run, also those that would start it again; if "
-        f"pods do not come back: kubectl get {kind} {name} -o yaml > {name}.yaml && kubectl delete {kind} {name}"
+        f"pods do not come back: kubectl get {quote(kind)} {quote(name)} -o yaml > {quote(name)}.yaml && kubectl delete {quote(kind)} {quote(name)}"
     )
     return (note,)
 

@@ -35,7 +35,7 @@ def answering_unseen(world: World, survey: Survey) -> tuple[str, ...]:
     with contextlib.suppress(RequorumError):
         answers = at_once(lambda pair: world.connections[seen[0].host].call(net.answers, pair[1], 1.0), tried)
         return tuple(sorted({name for (name, _), answered in zip(tried, answers, strict=True) if answered}))
-    return ()
+    return tuple(sorted({name for name, _ in tried}))  # the probe failed, so any of them may be running
 
 
 def other_clusters(world: World, survey: Survey, seconds: float) -> dict[str, list[str]]:

@@ -2,7 +2,6 @@
 from any state that a shutdown or a startup can be interrupted in, so it is also what takes a shutdown back."""
 
 import contextlib
-import shlex
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
@@ -31,6 +30,7 @@ from requorum.run import alive, earlier, hook_origin, power, runbook, wayout
 from requorum.run import journal as journals
 from requorum.run.journal import Journal
 from requorum.run.steps import pin_images, prove_return, uncordon
+from requorum.shellwords import quote
 from requorum.survey.evidence import STARTUP, MemberConfig, Survey, Unknown
 from requorum.verdict import poweroff
 
@@ -234,7 +234,7 @@ def _start(
         Reason(
             code="cluster-not-started",
             subject=name,
-            text=f"the cluster {name} is on these hosts too, and does not run: requorum startup --cluster {name}",
+            text=f"the cluster {name} is on these hosts too, and does not run: requorum startup --cluster {quote(name)}",
         )
         for name in sorted(() if main else stopped)
     ]
@@ -292,7 +292,7 @@ def _answering(world: World, off: Sequence[str]) -> list[str]:
 
 
 def _unreachable(reasons: Mapping[str, str], off: Sequence[str]) -> Unreachable:
-    flags = "".join(f" --powered-off {shlex.quote(name)}" for name in (*off, *reasons))
+    flags = "".join(f" --powered-off {quote(name)}" for name in (*off, *reasons))
     return Unreachable(
         "; ".join(reasons.values()) or "no member's host answers",
         changed=UNCHANGED,

@@ -2,10 +2,9 @@
 
 import os
 import re
-import shlex
 from pathlib import Path
 
-from requorum import input_files
+from requorum import input_files, shellwords
 from requorum.errors import UsageError
 from requorum.hosts import files
 from requorum.input_files import LimitError, Malformed, OverLimit
@@ -52,7 +51,7 @@ def read_directory(path: Path, groups: Groups, settings: Settings, lister: Liste
 
 def read_file(path: Path, groups: Groups, settings: Settings, notes: list[str]) -> None:
     """Add the hosts and groups of one file; raises UsageError."""
-    command = shlex.join(["ansible-inventory", "-i", str(path), "--list"])
+    command = shellwords.join(["ansible-inventory", "-i", str(path), "--list"])
     export = f"save its hosts: {command} --yaml --export > hosts.yaml"
     if is_program(path):
         raise UsageError(f"{path}: a script that makes an inventory, which only Ansible runs", hint=export)

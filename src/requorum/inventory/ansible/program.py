@@ -4,12 +4,11 @@ import contextlib
 import json
 import os
 import re
-import shlex
 import tempfile
 from collections.abc import Iterator
 from pathlib import Path
 
-from requorum import input_files
+from requorum import input_files, shellwords
 from requorum.errors import UsageError
 from requorum.hosts import programs
 from requorum.input_files import LimitError, OverLimit
@@ -43,7 +42,7 @@ def read(
     if derived and settings.inventory_plugins:
         env["ANSIBLE_INVENTORY_ENABLED"] = ",".join([*settings.inventory_plugins, "constructed"])
     argv = [str(program), "-i", os.path.abspath(path), "--list"]
-    hint = f"to see its output, run: {shlex.join(argv)}"
+    hint = f"to see its output, run: {shellwords.join(argv)}"
     try:
         with _group_source(derived) as source:
             done = programs.run([*argv, *source], seconds=SECONDS, env=env, max_bytes=limits.OUTPUT_BYTES)

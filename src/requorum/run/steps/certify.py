@@ -14,6 +14,7 @@ from requorum.run import power
 from requorum.run.context import Context
 from requorum.run.steps import back_up, cordon, look_again, settle
 from requorum.run.steptype import StepType
+from requorum.shellwords import Line, line
 from requorum.survey import poweroff
 from requorum.survey.evidence import Survey
 from requorum.survey.poweroff_values import PowerOff
@@ -26,8 +27,8 @@ ELSEWHERE = Path("/var/lib/requorum")
 _UNRELATED_TO_DATA = ("rollout-in-progress", "nodes-not-in-inventory", "worker-unreachable")
 
 
-def by_hand(_: Plan, __: None) -> tuple[str, ...]:
-    return ("requorum survey --verify  # all logs end at one entry, and the verdict is: start as is",)
+def by_hand(_: Plan, __: None) -> tuple[Line, ...]:
+    return (line("requorum", "survey", "--verify", note="all logs end at one entry, and the verdict is: start as is"),)
 
 
 def do(context: Context, _: None) -> PowerOff:

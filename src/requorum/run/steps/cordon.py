@@ -7,10 +7,14 @@ from requorum.run import power
 from requorum.run.context import Context
 from requorum.run.power import Outcome
 from requorum.run.steptype import StepType
+from requorum.shellwords import Line, line
 
 
-def by_hand(_: Plan, __: None) -> tuple[str, ...]:
-    return ("kubectl get nodes  # note those that are SchedulingDisabled", "kubectl cordon NODE…  # all others")
+def by_hand(_: Plan, __: None) -> tuple[Line, ...]:
+    return (
+        line("kubectl", "get", "nodes", note="note those that are SchedulingDisabled"),
+        line("kubectl", "cordon", "NODE...", note="all others"),
+    )
 
 
 def do(context: Context, _: None) -> Outcome:

@@ -15,14 +15,16 @@ from requorum.run.context import Context
 from requorum.run.power import Outcome
 from requorum.run.steps import cordon
 from requorum.run.steptype import StepType
+from requorum.shellwords import Line, line
 
 AT_ONCE = 16
 TRY_SECONDS = 10.0
 """kubectl is called anew after so long, so that a Ctrl-C is heard."""
 
 
-def by_hand(plan: Plan, _: None) -> tuple[str, ...]:
-    return (f"kubectl drain {' '.join(nodes.DRAIN)} --timeout={plan.power.drain:.0f}s NODE  # each, workers first",)
+def by_hand(plan: Plan, _: None) -> tuple[Line, ...]:
+    timeout = f"--timeout={plan.power.drain:.0f}s"
+    return (line("kubectl", "drain", *nodes.DRAIN, timeout, "NODE", note="each, workers first"),)
 
 
 def do(context: Context, _: None) -> Outcome:

@@ -12,11 +12,7 @@ from requorum.reasons import Reason, add_warnings
 from requorum.run import power
 from requorum.run.context import Context
 from requorum.run.steptype import StepType
-from requorum.shellwords import (
-    Line,
-    comment,
-    line,
-)
+from requorum.shellwords import Line, comment, line
 from requorum.survey import health
 from requorum.survey.evidence import Unknown
 

@@ -1,8 +1,8 @@
 """Wait for the nodes, then uncordon those that a shutdown has cordoned, and no others."""
 
-import shlex
 import time
 
+from requorum import shellwords
 from requorum.errors import RequorumError
 from requorum.kubernetes import cordons, nodes
 from requorum.kubernetes.kubectl import SECONDS, Kubectl
@@ -15,19 +15,20 @@ from requorum.run.context import Context
 from requorum.run.power import Outcome
 from requorum.run.steps import prove_return
 from requorum.run.steptype import StepType
+from requorum.shellwords import Line, line, operands
 
 NAMES_PER_LINE = 50
 MAX_POD_LOOKUPS = 10
 """The pods are named for this many missing nodes. Each lookup can make the API server scan all pods."""
 
 
-def by_hand(plan: Plan, _: None) -> tuple[str, ...]:
-    names = plan.power.cordoned
-    lines = [
-        shlex.join(["kubectl", "uncordon", *names[start : start + NAMES_PER_LINE]])
-        for start in range(0, len(names), NAMES_PER_LINE)
-    ]
-    return ("kubectl wait --for=condition=Ready nodes --all", *(lines or ["kubectl uncordon NODE…"]))
+def by_hand(plan: Plan, _: None) -> tuple[Line, ...]:
+    names = plan.power.cordoned or ("NODE...",)
+    batches = (names[start : start + NAMES_PER_LINE] for start in range(0, len(names), NAMES_PER_LINE))
+    return (
+        line("kubectl", "wait", "--for=condition=Ready", "nodes", "--all"),
+        *(line("kubectl", "uncordon", *operands(*batch)) for batch in batches),
+    )
 
 
 def do(context: Context, _: None) -> Outcome:
@@ -94,7 +95,7 @@ def _describe_pods(kubectl: Kubectl, name: str) -> str:
 
 
 def _not_back(name: str, pods: str) -> Reason:
-    delete = shlex.join(["kubectl", "delete", "node", name])
+    delete = shellwords.join(["kubectl", "delete", "node", name])
     return Reason(
         code="node-not-ready",
         subject=name,

@@ -11,10 +11,11 @@ from requorum.run.context import Context
 from requorum.run.power import Outcome
 from requorum.run.steps import uncordon
 from requorum.run.steptype import StepType
+from requorum.shellwords import Line, line
 
 
-def by_hand(_: Plan, __: None) -> tuple[str, ...]:
-    return ("kubectl get deployments,statefulsets,daemonsets --all-namespaces",)
+def by_hand(_: Plan, __: None) -> tuple[Line, ...]:
+    return (line("kubectl", "get", "deployments,statefulsets,daemonsets", "--all-namespaces"),)
 
 
 def do(context: Context, _: None) -> Outcome:
