@@ -9,7 +9,6 @@ import time
 from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
-from shlex import quote as q
 
 from requorum.deployments import manifest, parked, settings
 from requorum.deployments.kubelet import Kubelet
@@ -141,21 +140,3 @@ def wait_ready(host: Connection, pod: ControlPod) -> str:
         if time.monotonic() > deadline:
             return f"{pod.pod} is not ready after {READY_SECONDS:.0f} s: {answer}"
         time.sleep(0.2)
-
-
-def fence_by_hand(pod: ControlPod, run: str) -> str:
-    """What a person would type to take a manifest out of kubelet's folder."""
-    path = Path(pod.manifest)
-    folder, fenced = q(str(parked.folder_of(path.parent))), q(str(parked.fenced_path(path, run)))
-    return f"mkdir -p -m 0700 {folder}; mv -n {q(str(path))} {fenced}"
-
-
-def stop_by_hand(pod: ControlPod) -> str:
-    """What a person would type to end its processes; Linux keeps 15 characters of a name."""
-    return f"pkill -TERM -x {pod.program[:15]}  # until it is gone: ctr -n k8s.io tasks list"
-
-
-def give_back_by_hand(pod: ControlPod, run: str) -> str:
-    """What a person would type to let kubelet have a manifest again."""
-    back = f"mv -n {q(str(parked.fenced_path(Path(pod.manifest), run)))} {q(pod.manifest)}"
-    return back + ("  # then wait for /readyz" if pod.program == PROGRAMS[0] else "")

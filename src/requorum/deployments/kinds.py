@@ -21,6 +21,7 @@ from requorum.deployments.systemd import by_hand as _systemd_by_hand
 from requorum.deployments.systemd.values import NamedUnit, SystemdDeployment
 from requorum.deployments.values import Deployment, Named
 from requorum.hosts.connection import Connection
+from requorum.shellwords import Line
 
 D = TypeVar("D", bound=Deployment)
 D_contra = TypeVar("D_contra", bound=Deployment, contravariant=True)
@@ -65,7 +66,7 @@ class ByHand(Protocol[D_contra]):
     """What a person would type instead, a line each; ``fence_at`` says where the fence stands."""
 
     def fence_at(self, deployment: D_contra, /) -> str: ...
-    def fence(self, deployment: D_contra, run: str, /) -> tuple[str, ...]: ...
+    def fence(self, deployment: D_contra, run: str, /) -> tuple[Line, ...]: ...
     def lift(
         self,
         deployment: D_contra,
@@ -74,9 +75,9 @@ class ByHand(Protocol[D_contra]):
         for_now: Mapping[str, str],
         config: MemberConfig,
         /,
-    ) -> tuple[str, ...]: ...
-    def start(self, deployment: D_contra, /) -> tuple[str, ...]: ...
-    def bring(self, deployment: D_contra, folder: str, version: str, /) -> tuple[str, ...]: ...
+    ) -> tuple[Line, ...]: ...
+    def start(self, deployment: D_contra, /) -> tuple[Line, ...]: ...
+    def bring(self, deployment: D_contra, folder: str, version: str, /) -> tuple[Line, ...]: ...
 
 
 @dataclass(frozen=True, slots=True)

@@ -9,6 +9,7 @@ import time
 from pathlib import Path
 
 from requorum.hosts import files, units
+from requorum.shellwords import quote
 
 LOGS = Path("/var/log/pods")
 _LINES = 400
@@ -88,7 +89,7 @@ def complaint(unit: str, pod: str, seconds: float) -> str:
     if taken:
         return (
             f"kubelet cannot run {pod}: a sandbox that is left over has the name it wants (crictl rmp --force "
-            f"{taken.group(1)} removes it)"
+            f"{quote(taken.group(1))} removes it)"
         )
     return f"kubelet cannot run {pod}: {lines[-1].rpartition(' desc = ')[2][:500]}"
 

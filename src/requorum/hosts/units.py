@@ -23,6 +23,7 @@ from pathlib import Path
 from requorum.errors import RequorumError
 from requorum.hosts import files, programs
 from requorum.hosts.bounds import made_of_parts, within
+from requorum.shellwords import quote
 
 FENCE = "90-requorum-fence.conf"
 _FENCES = "90-requorum-fence"
@@ -119,7 +120,7 @@ def show(names: Sequence[str]) -> tuple[Unit, ...]:
         raise RequorumError(f"systemd does not answer: {err}", hint="is this a host with systemd?") from err
     blocks = output.strip("\n").split("\n\n")
     if len(blocks) != len(names):
-        raise RequorumError(f"systemctl show answered {len(blocks)} units for {len(names)} names")
+        raise RequorumError(f"`systemctl show` returned {len(blocks)} units for {len(names)} names")
     return tuple(_unit(name, block) for name, block in zip(names, blocks))
 
 
@@ -400,7 +401,7 @@ def start(names: Sequence[str], *, wait: bool) -> None:
         try:
             _systemctl(*words, seconds=STOP_SECONDS / 2)
         except programs.ProgramError as err:
-            raise RequorumError(f"{name} could not be started: {err}", hint=f"journalctl -u {name}") from err
+            raise RequorumError(f"{name} could not be started: {err}", hint=f"journalctl -u {quote(name)}") from err
 
 
 @made_of_parts
@@ -455,9 +456,9 @@ def last_words(name: str) -> str:
     never a reason of a start before."""
     (unit,) = show([name])
     if not unit.invocation:
-        return f"it has not been started since this host booted (journalctl -u {name} tells of before)"
+        return f"it has not been started since this host booted (journalctl -u {quote(name)} tells of before)"
     if unit.invocation == _mark_of(name):
-        return f"systemd has not begun to start it (systemctl status {name} says why)"
+        return f"systemd has not begun to start it (systemctl status {quote(name)} says why)"
     text = log(name, 200, invocation=unit.invocation)
     lines = [line for line in text.splitlines() if '"level":"fatal"' in line or "panic" in line]
     return lines[-1][:400] if lines else programs.last_line(text)

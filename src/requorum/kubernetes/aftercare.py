@@ -40,7 +40,8 @@ def webhook_notes(key: str, value: bytes) -> tuple[str, ...]:
         return ()
     note = (
         f"{kind} {name} refuses requests while {', '.join(served)} does not run, also those that would start it again; if "
-        f"pods do not come back: kubectl get {quote(kind)} {quote(name)} -o yaml > {quote(name)}.yaml && kubectl delete {quote(kind)} {quote(name)}"
+        f"pods do not come back: kubectl get {quote(kind)} {quote(name)} -o yaml > {quote(name)}.yaml "
+        f"&& kubectl delete {quote(kind)} {quote(name)}"
     )
     return (note,)
 

@@ -11,6 +11,7 @@ from requorum.deployments.container.values import Run
 from requorum.errors import RequorumError
 from requorum.hosts import programs
 from requorum.hosts.connection import Connection
+from requorum.shellwords import quote
 
 REMOVE_SECONDS = 120.0
 ASK_SECONDS = 30.0
@@ -75,7 +76,7 @@ def refuse_others(host: Connection, run: Run, folders: Sequence[Path]) -> None:
             name = name.lstrip("/")
             raise RequorumError(
                 f"the fence does not hold: {engine} may start container {name} by itself, which writes to {written[0]}",
-                hint=f"on {host.name}: {engine} rm --force {name} (what it has mounted stays)",
+                hint=f"on {host.name}: {engine} rm --force {quote(name)} (what it has mounted stays)",
             )
 
 

@@ -151,7 +151,7 @@ def _env_file_with(host: Connection, deployment: SystemdDeployment, names: set[s
             continue
         try:
             parsed.append((path, envfile.parse(envfile.read(host, str(path)))))
-        except (OSError, envfile.Rejected):
+        except (FileNotFoundError, NotADirectoryError, IsADirectoryError, envfile.Rejected):
             continue
     return next((path for path, variables in parsed if names & set(variables)), parsed[0][0] if parsed else None)
 
