@@ -30,6 +30,9 @@ class Credentials:
         return f"the password of user {self.user}" if self.password else f"the certificate {self.cert}"
 
 
-def without_password(environ: Mapping[str, str]) -> dict[str, str]:
-    """Return an environment without etcdctl's login, for a program whose output is shown or stored."""
-    return {name: value for name, value in environ.items() if name not in ("ETCDCTL_USER", "ETCDCTL_PASSWORD")}
+def masked(text: str, environ: Mapping[str, str]) -> str:
+    """Hide etcdctl's passwords in the output of a program that inherited ``environ``."""
+    passwords = (environ.get("ETCDCTL_PASSWORD", ""), environ.get("ETCDCTL_USER", "").partition(":")[2])
+    for password in sorted(filter(None, passwords), key=len, reverse=True):
+        text = text.replace(password, "***")
+    return text

@@ -18,7 +18,7 @@ from typing import Literal
 from requorum.errors import RequorumError
 from requorum.hosts import openssh, programs, trace
 from requorum.hosts.connection import Connection
-from requorum.hosts.credentials import without_password
+from requorum.hosts.credentials import masked
 
 MAX_OUTPUT = 1 << 16
 """Only this many bytes from the end of a hook's output are kept."""
@@ -57,7 +57,7 @@ def run_here(
         stdin=subprocess.DEVNULL,
         stdout=subprocess.PIPE,
         stderr=subprocess.STDOUT,
-        env={**without_password(os.environ), **env},
+        env={**os.environ, **env},
         cwd=cwd,
         start_new_session=True,
         preexec_fn=programs.die_with_parent,
@@ -73,7 +73,7 @@ def run_here(
                 _collect(child, child.stdout.fileno(), output, GRACE_SECONDS, lambda: False)
         finally:
             _signal_group(child.pid, signal.SIGKILL)
-    text = output.decode(errors="replace")
+    text = masked(output.decode(errors="replace"), os.environ)
     if not exited:
         return Ended(how="interrupted" if stopped else "timed-out", output=text)
     return Ended(how="exited", status=128 - child.returncode if child.returncode < 0 else child.returncode, output=text)

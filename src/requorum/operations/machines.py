@@ -14,7 +14,7 @@ from requorum.hosts import machine, openssh, programs
 from requorum.hosts.address import Address
 from requorum.hosts.channel import Lost
 from requorum.hosts.connection import Connection, Connections
-from requorum.hosts.credentials import without_password
+from requorum.hosts.credentials import masked
 from requorum.hosts.everywhere import at_once, in_time, process_limit
 from requorum.hosts.sweep import sweep
 from requorum.inventory.inventory import Host
@@ -174,9 +174,9 @@ def wake(command: str, hosts: Sequence[Host]) -> list[str]:
     def one(host: Host) -> str:
         argv = [word.replace("{host}", host.name).replace("{address}", host.address.host) for word in words]
         try:
-            programs.run(argv, seconds=WAKE_SECONDS, env=without_password(os.environ))
+            programs.run(argv, seconds=WAKE_SECONDS, env=os.environ)
         except programs.ProgramError as err:
-            return f"{host.name} may not have been woken: {err}"
+            return f"{host.name} may not have been woken: {masked(str(err), os.environ)}"
         return ""
 
     return [*filter(None, at_once(one, hosts if words else (), limit=process_limit(WAKE_PROCESSES)))]
