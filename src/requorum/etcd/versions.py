@@ -111,23 +111,27 @@ def may_save_index_early(version: str) -> bool:
 
 def known_faults(version: str) -> tuple[str, ...]:
     """What is known to be wrong with a version, the worst first; empty for one that is not understood."""
+    return tuple(fault.what for fault in _faults_of(version))
+
+
+def _faults_of(version: str) -> list[Fault]:
     known = numbers(version)
-    return tuple(fault.what for fault in FAULTS if any(first <= known <= last for first, last in fault.versions))
+    return [fault for fault in FAULTS if any(first <= known <= last for first, last in fault.versions)]
 
 
 def defragmentation_faults(version: str) -> tuple[str, ...]:
     """Return those of :func:`known_faults` that a defragmentation can trigger."""
-    return tuple(fault.what for fault in FAULTS if fault.of_defragmentation and fault.what in known_faults(version))
+    return tuple(fault.what for fault in _faults_of(version) if fault.of_defragmentation)
 
 
 def serious_faults(version: str) -> tuple[str, ...]:
     """Return those of :func:`known_faults` that call for an upgrade."""
-    return tuple(fault.what for fault in FAULTS if fault.serious and fault.what in known_faults(version))
+    return tuple(fault.what for fault in _faults_of(version) if fault.serious)
 
 
 def lesser_faults(version: str) -> dict[str, str]:
     """Return the rest of :func:`known_faults`, each with the next version that fixes it."""
-    faults = [fault for fault in FAULTS if not fault.serious and fault.what in known_faults(version)]
+    faults = [fault for fault in _faults_of(version) if not fault.serious]
     return {fault.what: ".".join(map(str, _next_without(fault, numbers(version)))) for fault in faults}
 
 
