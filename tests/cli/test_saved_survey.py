@@ -23,4 +23,4 @@ def test_what_is_no_survey(requorum: Requorum, tmp_path: Path, text: str) -> Non
     """Anything else is wrong usage."""
     saved = tmp_path / "survey.json"
     saved.write_text(text)
-    assert "not a" in requorum("survey", "--from", saved, code=2).err.lower()
+    assert ("limit of 100" if len(text) > 100 else "not a") in requorum("survey", "--from", saved, code=2).err.lower()

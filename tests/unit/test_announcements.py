@@ -39,7 +39,11 @@ def test_a_dry_run_lists_the_machines_that_are_powered_off(capsys, poweroff, alr
     power = Power(poweroff=poweroff, workers=(PlanHost(name="worker1"),))
     plan = shutdown.shutdown_plan(survey, decide(survey), power, (), run="r1-off", tools="/opt", ran=())
     render_power.plan(replace(plan, phases=()) if already_down else plan, commands=True)
-    off = [line.split()[0] for line in capsys.readouterr().out.splitlines() if line.endswith("systemctl poweroff")]
+    off = [
+        line.split()[0]
+        for line in capsys.readouterr().out.splitlines()
+        if line.endswith("systemctl poweroff --ignore-inhibitors")
+    ]
     assert off == (["[worker1]", "[cp1]", "[host1]"] if poweroff else [])
 
 

@@ -26,4 +26,4 @@ def test_a_page_that_lacks_one() -> None:
     """Nothing is made up for what is not told."""
     for line in PAGE.splitlines()[1:]:
         left = PAGE.replace(line, "")
-        assert (metrics.read(left) is None) == ("learner" not in line and "is_leader" not in line), line
+        assert (metrics.read(left) is None) == ("learner" not in line), line

@@ -5,6 +5,7 @@ from requorum.etcd import metrics
 FIGURES = """etcd_server_id{server_id="8e9e05c52164694d"} 1
 etcd_server_version{server_version="3.5.30"} 1
 etcd_server_has_leader 1
+etcd_server_is_leader 0
 etcd_debugging_mvcc_current_revision 100
 etcd_server_proposals_committed_total 417
 etcd_server_proposals_applied_total 416

@@ -96,7 +96,8 @@ def test_hostile_names_change_nothing_but_the_names(name, tmp_path):
 
 
 def _without_names(argvs, directory):
-    return [[_without_name(word, directory) for word in argv] for argv in argvs]
+    locale = ("env", "LC_ALL=C.UTF-8")  # pkill gets these for a name beyond ASCII
+    return [[_without_name(word, directory) for word in argv if word not in locale] for argv in argvs]
 
 
 def _without_name(word, directory):
