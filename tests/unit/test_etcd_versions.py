@@ -68,7 +68,7 @@ def test_the_release_that_fixes_a_fault(number, affected, fixed):
 
 
 def test_lesser_faults_are_notes_that_name_a_real_release():
-    assert [*lesser_faults("3.4.45").values()] == ["3.5.35", "3.7.0"]
+    assert [fixed for _, fixed in lesser_faults("3.4.45")] == ["3.5.35", "3.7.0"]
     assert mended_in("3.4.45") == mended_in("3.5.35") == ""
     seen = replace(survey(sound(1)), etcd_version="3.6.5")
     findings = check.judge(seen, decide(seen), None, "").findings

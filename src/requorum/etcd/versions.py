@@ -129,10 +129,10 @@ def serious_faults(version: str) -> tuple[str, ...]:
     return tuple(fault.what for fault in _faults_of(version) if fault.serious)
 
 
-def lesser_faults(version: str) -> dict[str, str]:
+def lesser_faults(version: str) -> list[tuple[str, str]]:
     """Return the rest of :func:`known_faults`, each with the next version that fixes it."""
     faults = [fault for fault in _faults_of(version) if not fault.serious]
-    return {fault.what: ".".join(map(str, _next_without(fault, numbers(version)))) for fault in faults}
+    return [(fault.what, ".".join(map(str, _next_without(fault, numbers(version))))) for fault in faults]
 
 
 def _next_without(fault: Fault, version: Version) -> Version:

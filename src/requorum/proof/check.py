@@ -136,7 +136,7 @@ def _lesser_faults(survey: Survey) -> list[Finding]:
             code="lesser-etcd-bug", level="info", subject="cluster", text=f"etcd {version}: {fault}; fixed in {fixed}"
         )
         for version in sorted({survey.etcd_version, *running})
-        for fault, fixed in versions.lesser_faults(version).items()
+        for fault, fixed in versions.lesser_faults(version)
     ]
 
 
