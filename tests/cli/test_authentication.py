@@ -167,6 +167,14 @@ def test_denied_writes_do_not_hide_a_newer_backup(requorum, make):
     assert all(source["loss"]["at_most"] for source in report["verdict"]["sources"] if source["kind"] != "snapshot")
 
 
+def test_a_missing_password_file_does_not_prevent_a_shutdown_with_a_deadline(requorum, make):
+    live = make(size=1)
+    shutdown = (*live.command("shutdown"), "--etcd-password-file", live.root / "missing")
+    requorum(*shutdown, code=2)
+    assert "missing" in requorum(*shutdown, "--within", "300", code=3).err
+    wait_until(lambda: live.running[0].poll() is not None, "etcd has stopped")
+
+
 def test_the_password_is_written_nowhere(requorum, make, tmp_path):
     live = make(size=1)
     live.kill()

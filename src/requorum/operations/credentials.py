@@ -20,7 +20,7 @@ class EtcdAuth:
 
     ``user`` defaults to the name in ``ETCDCTL_USER``, then to root. ``cert`` and ``key`` are read on this machine if they are
     here, and else on each member's host. ``prompt`` returns the password of the user that it is given. It is called if ``ask`` is
-    set, or if a user is named without a password.
+    set, or if a user is named without a password. If ``optional``, credentials that cannot be read are reported and ignored.
     """
 
     user: str = ""
@@ -30,6 +30,7 @@ class EtcdAuth:
     key: str = ""
     ask: bool = False
     prompt: Callable[[str], str] | None = None
+    optional: bool = False
 
     def __post_init__(self) -> None:
         _check_options(self)

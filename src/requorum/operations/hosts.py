@@ -189,7 +189,13 @@ def _grouped(notes: Sequence[str]) -> dict[str, list[str]]:
 def connected(addresses: Mapping[str, Address], where: Where, powered_off: Sequence[str] = ()) -> Iterator[Connections]:
     """Connections to some hosts; those that do not answer yet are waited for, where that is wanted."""
     with Connections(dict(addresses), where.password(), where.tell) as connections:
-        credentials = resolve(where.etcd_auth, os.environ)
+        try:
+            credentials = resolve(where.etcd_auth, os.environ)
+        except UsageError as err:
+            if not where.etcd_auth.optional:
+                raise
+            where.tell(f"warning: continuing without etcd credentials: {err.message}")
+            credentials = None
         for name in addresses:
             connections[name].credentials = credentials
         if where.accept is not None:

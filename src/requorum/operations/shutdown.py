@@ -189,6 +189,8 @@ def shut_down(
     operator.gate_presence()
     deadline = time.monotonic() + within
     stopped_by = deadline - MACHINES * within if wanted.poweroff and math.isfinite(within) else deadline
+    if math.isfinite(within):  # the power is failing: a missing password file must not prevent the shutdown
+        at = replace(at, etcd_auth=replace(at.etcd_auth, optional=True))
     with hosts.opened_each(at, powered_off) as worlds:
         every = plan_shutdown(
             at,
