@@ -373,7 +373,7 @@ def test_transactions_are_read(
     held = Compare(result, kind, b"g", end, 0 if name == "value" else number, value if name == "value" else b"")
     gone = DeleteRange(b"d", end)
     assert requests.request_of(internal(txn=body)) == Txn(
-        (held,), (Put(b"p", value, 0, False, False), Range(revision)), (Txn((), (), (gone,)), gone)
+        (held,), (Put(b"p", value, 0, False, False), Range(revision, b"r")), (Txn((), (), (gone,)), gone)
     )
 
 

@@ -12,7 +12,7 @@ from requorum.etcdfiles.mvcc import dbfile
 from requorum.etcdfiles.mvcc.dbfile import DbFacts
 from requorum.etcdfiles.mvcc.verify import Verified
 from requorum.etcdfiles.protowire import WireError
-from requorum.etcdfiles.replay import footing, requests, simulate
+from requorum.etcdfiles.replay import footing, permissions, requests, simulate
 from requorum.etcdfiles.wal.waldir import Log
 from requorum.survey import readings
 
@@ -62,8 +62,18 @@ def _first_missing(facts: DbFacts, entries: Mapping[int, Entry], verified: Verif
         return facts.consistent_index
     store = store_of(facts, verified)
     store.leases -= {request.lease for request in map(_request_of, between) if isinstance(request, requests.Grant)}
-    outcome = store.apply(between)
+    outcome = store.apply([entry for entry in between if not _may_be_denied(entry, store)])
     return outcome.writes[0] - 1 if outcome.writes and outcome.exact else facts.consistent_index
+
+
+def _may_be_denied(entry: Entry, store: simulate.Store) -> bool:
+    """Such an entry proves nothing, and must not hide that another entry's write is missing."""
+    try:
+        return (
+            store.policy is not None and store.policy.permits(entry, requests.request_of(entry), store.attached) is None
+        )
+    except WireError:
+        return False
 
 
 def _request_of(entry: Entry) -> requests.Request | None:
@@ -74,8 +84,11 @@ def _request_of(entry: Entry) -> requests.Request | None:
 
 
 def store_of(facts: DbFacts, verified: Verified) -> simulate.Store:
-    doubts = [simulate.AUTH_DOUBT] if facts.auth_enabled else []
-    return simulate.Store(facts.revision, facts.compact_revision, dict(verified.live), set(verified.leases), doubts)
+    policy = permissions.read_policy(facts) if facts.auth_enabled else None
+    doubts = [simulate.AUTH_DOUBT] if facts.auth_enabled and policy is None else []
+    return simulate.Store(
+        facts.revision, facts.compact_revision, dict(verified.live), set(verified.leases), doubts, policy
+    )
 
 
 def tied_to(facts: DbFacts, entries: Sequence[Entry], *, begins_empty: bool) -> footing.Footing | None:

@@ -433,8 +433,10 @@ def _replayed(
         revision = facts.revision + len(writes)
         if not simulate.puts_only(entries):
             doubts = ("counted without reading the whole db: guards, deletes and leases may make it less",)
-    if facts.auth_enabled:
-        doubts = tuple(dict.fromkeys((*doubts, simulate.AUTH_DOUBT))) if writes else ()
+        if facts.auth_enabled:
+            doubts += (simulate.AUTH_DOUBT,)
+    if facts.auth_enabled and not writes:
+        doubts = ()
     if any(alarm.kind == "NOSPACE" for alarm in facts.alarms):
         doubts += ("a NOSPACE alarm stands: etcd may have refused some of these writes",)
     return Tail(

@@ -54,7 +54,7 @@ def from_snapshots(
             out.append(replace(_of_snapshot(snapshot, db, unknown, BLIND_BUMP), last_resort=True))
             continue
         if beyond > 0:
-            findings.append(_ahead(snapshot, beyond, run))
+            findings.append(_ahead(snapshot, f"up to {beyond}" if reach < newest.point.revision else str(beyond), run))
             ahead = max(ahead, beyond)
             shared = alike or (1 if survey.verified else reach)  # every store begins empty at revision 1
             lacking = max(lacking, bumps.writes_between(min(reach, shared), db.revision, records))
@@ -89,7 +89,7 @@ def from_snapshots(
     return ahead, lacking, unconfirmed, out
 
 
-def _ahead(snapshot: SnapshotEvidence, revisions: int, run: str) -> Finding:
+def _ahead(snapshot: SnapshotEvidence, revisions: str, run: str) -> Finding:
     """Report a snapshot that is ahead of the disks. That is expected if it is the data that the rollback of ``run`` set aside."""
     if run:
         text = f"this is the newer data that the rollback of run {run} set aside; a rebuild from it puts it back in service"

@@ -59,6 +59,7 @@ class Newest:
     ``unproven``: why something else may be on disks that were not read; ``apart``: why some disk may hold acknowledged writes
     that nothing else has, and no log of these tells how many. ``cut``: the revision of a db whose log etcd's own repair has cut
     off before it, with that in words; 0 for none. ``rebuild``: the members' records of the rebuild that made this cluster.
+    ``maybe_denied``: how many of the revisions up to ``point`` may not exist, because authentication may have denied them.
     """
 
     log: LogEvidence | None
@@ -73,6 +74,12 @@ class Newest:
     apart: Doubt | None = None
     cut: tuple[int, Doubt | None] = (0, None)
     rebuild: tuple[FoundRun, ...] = ()
+    maybe_denied: int = 0
+
+    @property
+    def reached(self) -> int:
+        """The revision to compare outside evidence with: denied writes must not hide that it is ahead."""
+        return self.point.revision - self.maybe_denied
 
     @property
     def doubted(self) -> Doubt | None:
@@ -108,7 +115,10 @@ def newest_of(survey: Survey, cluster: Electorate, together: tuple[MergedLog, ..
             point = Point(index=tail.to_index, revision=tail.revision, doubts=tail.doubts, least=least)
             states.append((point, merged.base in cluster.claims.altered))
     best, _ = max(states, key=lambda state: (state[0].index, not state[0].doubts, not state[1], state[0].revision))
-    told = max(point.revision for point, altered in states if not altered)
+    with_auth = survey.verified and any(map(_has_auth, cluster.counted))
+    told = max(
+        point.least if with_auth and point.doubts else point.revision for point, altered in states if not altered
+    )
     known = [log.commit for log in logs]
     known += [known_commit(member) for member in cluster.counted if member.name not in cluster.diverged]
     known += [asides.index_counted(member, cluster) for member in cluster.counted]
@@ -144,12 +154,18 @@ def newest_of(survey: Survey, cluster: Electorate, together: tuple[MergedLog, ..
         ),
         cut=cut,
         rebuild=bumps.of_cluster(members, cluster.cluster_id),
+        maybe_denied=max(best.revision - told, 0) if with_auth and best.doubts else 0,
     )
-    reach = best.revision + behind(newest, best.index)[0]
+    reach = newest.reached + behind(newest, best.index)[0]
     if not why and (ahead := unproven.removed_member_ahead(cluster, reach)):
         newest = replace(newest, unproven=ahead, strangers=(*newest.strangers, *asides.gone(cluster, compared)))
     apart = newest.apart or unproven.beyond_the_logs(cluster, last, reach)
     return replace(newest, apart=apart or unproven.before_a_restore(cluster, members, reach))
+
+
+def _has_auth(member: MemberEvidence) -> bool:
+    in_db = isinstance(member.db, DbEvidence) and member.db.auth_enabled
+    return in_db or (isinstance(member.log, LogEvidence) and member.log.auth_enabled_at > 0)
 
 
 def point_on(tail: Tail, db: DbEvidence, index: int) -> Point:
@@ -234,7 +250,7 @@ def loss_of(source: Point, shared: int, newest: Newest) -> Loss:
             lost = max(lost, min(entries, newest.point.revision - source.least))
         if lost < 0:
             lost, reached = 0, shared
-    elif newest.point.index == source.index and newest.point.revision > source.revision:
+    elif newest.point.index == source.index and newest.reached > source.revision:
         lost = (
             newest.point.revision - source.revision
         )  # one of the two was restored from something that the other lacks

@@ -34,10 +34,10 @@ def ranked(
         findings.append(Finding(code="commit-ahead", level="danger", subject="cluster", text=text_of(newest.unproven)))
     wrote, who = own_words(cluster, "revision")
     seen = max(survey.seen_revision, wrote)
-    if seen > newest.point.revision + ahead:
-        short = seen - newest.point.revision
+    if seen > newest.reached + ahead:
+        short, ends = seen - newest.reached, "may end up to" if newest.maybe_denied else "ends"
         by = f" ({who} says so)" if wrote > survey.seen_revision else ""
-        text = f"revision {seen} was served{by}, and the history that is followed ends {short} before it"
+        text = f"revision {seen} was served{by}, and the history that is followed {ends} {short} before it"
         why: Doubt = Reason("revision-ahead", text)
         sources = [_less(source, max(short, lacking), why) for source in sources]
         saved = [
@@ -47,6 +47,8 @@ def ranked(
         findings.append(Finding(code="revision-ahead", level="danger", subject="cluster", text=text))
     elif ahead:
         text = f"a snapshot is {ahead} revisions ahead of every disk: the disks went back in time"
+        if newest.maybe_denied:
+            text = f"a snapshot has later entries than every disk, with up to {ahead} revisions"
         why = Reason("snapshot-ahead", text)
         beside = max((aside.writes for aside in newest.beside), default=0)  # counted already
         sources = [_less(source, max(lacking - beside, 0), why) for source in sources]

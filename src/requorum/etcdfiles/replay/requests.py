@@ -46,6 +46,8 @@ class Range:
     """A read inside a transaction; one at a revision that is gone or not there yet fails the whole transaction."""
 
     revision: int
+    key: bytes = b""
+    end: bytes = b""
 
 
 @dataclass(frozen=True)
@@ -170,6 +172,11 @@ def _number(body: bytes, wanted: int) -> int:
     return out
 
 
+def _range(body: bytes) -> Range:
+    keys = _delete(body)  # both messages begin with the key and the end
+    return Range(_number(body, 4), keys.key, keys.end)
+
+
 def _put(body: bytes) -> Put:
     key = value = b""
     lease, flags = 0, {5: False, 6: False}
@@ -213,7 +220,7 @@ def _txn(body: bytes, depth: int) -> Txn:
 def _op(body: bytes, depth: int) -> Optional[Op]:
     for number, _, value in protowire.fields(body):
         if number == 1:
-            return Range(_number(as_bytes(value), 4))
+            return _range(as_bytes(value))
         if number == 2:
             return _put(as_bytes(value))
         if number == 3:

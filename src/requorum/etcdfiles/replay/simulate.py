@@ -15,7 +15,7 @@ from typing import Dict, Iterable, List, Optional, Sequence, Set, Tuple, Union
 from requorum.etcdfiles.messages import Entry, KeyValue
 from requorum.etcdfiles.mvcc.records import KeysWanted
 from requorum.etcdfiles.protowire import WireError
-from requorum.etcdfiles.replay import requests
+from requorum.etcdfiles.replay import permissions, requests
 from requorum.etcdfiles.replay.requests import (
     AlarmChange,
     Compaction,
@@ -60,10 +60,20 @@ def keys_wanted(entries: Iterable[Entry]) -> KeysWanted:
     ranges: List[Tuple[bytes, bytes]] = []
     for entry in entries:
         try:
-            _collect(requests.request_of(entry), wanted, ranges)
+            request = requests.request_of(entry)
+            _collect(request, wanted, ranges)
+            leases = set(_leases_of_puts(request))
+            if leases and permissions.sender(entry)[1] > 1:  # users exist, so a lease's other keys may forbid the put
+                wanted.leases.update(leases)
         except WireError:
             continue
     return KeysWanted(wanted.keys, tuple(sorted(set(ranges))), wanted.leases)
+
+
+def _leases_of_puts(request: Union[Request, Op]) -> List[int]:
+    if isinstance(request, Txn):
+        return [lease for op in (*request.success, *request.failure) for lease in _leases_of_puts(op)]
+    return [request.lease] if isinstance(request, Put) and request.lease else []
 
 
 def _collect(request: Union[Request, Op], wanted: KeysWanted, ranges: List[Tuple[bytes, bytes]]) -> None:
@@ -142,24 +152,38 @@ class Store:
     keys: Dict[bytes, KeyValue]
     leases: Set[int]
     doubts: List[str] = field(default_factory=list)
+    policy: Optional[permissions.Policy] = None
+    """Who may write what, if authentication is enabled."""
 
     def apply(self, entries: Iterable[Entry]) -> Outcome:
         """Apply entries in order; changes this store."""
         writes = []
         for entry in entries:
-            if self.doubts and count_at_most([entry]):
-                self.revision += 1
-                writes.append(entry.index)
-                continue
             before = self.revision
             try:
-                self.request(requests.request_of(entry))
+                self.entry(entry)
             except WireError as err:
                 self.revision += 1
                 self.doubt(f"entry {entry.index} cannot be read ({err})")
             if self.revision > before:
                 writes.append(entry.index)
         return Outcome(self.revision, tuple(writes), tuple(self.doubts))
+
+    def entry(self, entry: Entry) -> None:
+        request = requests.request_of(entry)
+        if self.policy and not self.doubts:
+            permitted = self.policy.permits(entry, request, self.attached)
+            if permitted is None:
+                self.doubt(AUTH_DOUBT)
+            elif not permitted or permissions.is_query(entry):
+                return
+        if self.doubts and count_at_most([entry]):
+            self.revision += 1
+        else:
+            self.request(request)
+
+    def attached(self, lease: int) -> List[bytes]:
+        return [key for key, kv in self.keys.items() if kv.lease == lease]
 
     def doubt(self, why: str) -> None:
         if why not in self.doubts:
@@ -244,7 +268,7 @@ class Store:
     def revoke(self, lease: int) -> None:
         if lease not in self.leases:
             return
-        attached = [key for key, kv in self.keys.items() if kv.lease == lease]
+        attached = self.attached(lease)
         self.leases.discard(lease)
         for key in attached:
             del self.keys[key]

@@ -1,0 +1,130 @@
+"""Decide whether etcd permits a write in the WAL. It checks when it applies the entry, so the WAL holds denied writes too.
+
+The rules are those of ``isOpPermitted`` in auth/store.go. Patch releases differ on nested transactions, leases and previous
+values, so a request is decided only if every release agrees.
+"""
+
+import contextlib
+from dataclasses import dataclass
+from typing import Callable, Dict, Iterable, Iterator, Optional, Tuple, Union
+
+from requorum.etcdfiles import messages, protowire
+from requorum.etcdfiles.bolt import bbolt
+from requorum.etcdfiles.faults import EtcdFileError
+from requorum.etcdfiles.messages import Entry, as_bytes, as_int
+from requorum.etcdfiles.mvcc.dbfile import DbFacts
+from requorum.etcdfiles.replay.requests import Compare, DeleteRange, Op, Put, Range, Request, Revoke, Txn
+
+_READ, _WRITE, _READ_WRITE = 0, 1, 2
+_HEADER = 100
+_QUERIES = frozenset((1012, 1013, 1102, 1106, 1107, 1202))
+"""The fields of InternalRaftRequest that log in, or only read users and roles."""
+_NO_END = b"\0"
+
+KeysOfLease = Callable[[int], Iterable[bytes]]
+
+
+@dataclass(frozen=True)
+class Permission:
+    """Access to one key (no ``end``) or to a range."""
+
+    kind: int
+    key: bytes
+    end: bytes
+
+    def covers(self, kind: int, key: bytes, end: bytes = b"") -> bool:
+        """Return whether this grants ``kind`` on a key, or on a whole range."""
+        if self.kind not in (kind, _READ_WRITE) or key < self.key:
+            return False
+        if not self.end:
+            return key == self.key and not end
+        if not end:
+            return self.end == _NO_END or key < self.end
+        return self.end == _NO_END if end == _NO_END else key < end and (self.end == _NO_END or end <= self.end)
+
+
+_ROOT = Permission(_READ_WRITE, b"", _NO_END)
+
+
+@dataclass(frozen=True)
+class Policy:
+    """Each user's permissions at one auth revision."""
+
+    revision: int
+    users: Dict[bytes, Tuple[Permission, ...]]
+
+    def permits(self, entry: Entry, request: Request, keys_of: KeysOfLease) -> Optional[bool]:
+        """Return whether etcd applies a request, or None if that is uncertain. Raises WireError."""
+        needs = list(_needs(request, keys_of))
+        user, revision = sender(entry)
+        if needs and revision not in (0, self.revision):
+            return None  # etcd denies an older revision, but early releases did not always save theirs
+        granted = self.users.get(user, ()) if revision else ()
+        if _ROOT in granted or all(any(permission.covers(*need) for permission in granted) for need in needs):
+            return True
+        outermost = (*request.success, *request.failure) if isinstance(request, Txn) else (request,)
+        written = [op.key for op in outermost if isinstance(op, Put) or (isinstance(op, DeleteRange) and not op.end)]
+        return None if all(any(permission.covers(_WRITE, key) for permission in granted) for key in written) else False
+
+
+def _needs(request: Union[Request, Op, Compare], keys_of: KeysOfLease) -> Iterator[Tuple[int, bytes, bytes]]:
+    """Yield every permission that the strictest release may require. A write may ask for the previous value."""
+    if isinstance(request, Txn):
+        for part in (*request.compares, *request.success, *request.failure):
+            yield from _needs(part, keys_of)
+    elif isinstance(request, (Compare, Range)):
+        yield _READ, request.key, request.end
+    elif isinstance(request, (Put, DeleteRange)):
+        end = request.end if isinstance(request, DeleteRange) else b""
+        yield from ((kind, request.key, end) for kind in (_READ, _WRITE))
+    if isinstance(request, (Put, Revoke)) and request.lease:
+        yield from ((_WRITE, key, b"") for key in keys_of(request.lease))
+
+
+def sender(entry: Entry) -> Tuple[bytes, int]:
+    """Return the user and the auth revision in an entry's header; revision 0 means no user. Raises WireError."""
+    header = _fields(as_bytes(_request_fields(entry).get(_HEADER, b"")))
+    return as_bytes(header.get(2, b"")), as_int(header.get(3, 0))
+
+
+def is_query(entry: Entry) -> bool:
+    """Return whether an entry is an auth request that changes no permission. Raises WireError."""
+    return not _QUERIES.isdisjoint(_request_fields(entry))
+
+
+def read_policy(facts: DbFacts) -> Optional[Policy]:
+    """Read the users and roles of a db (authpb/auth.proto). Return None if they are damaged, or the db has changed."""
+    with contextlib.suppress(EtcdFileError, bbolt.BadPage, protowire.WireError), bbolt.Bolt(facts.path) as bolt:
+        settings, users, roles = (_records(bolt, name) for name in (b"auth", b"authUsers", b"authRoles"))
+        granted = {name: tuple(map(_permission, _repeated(role, 2))) for name, role in roles.items()}
+        granted[b"root"] = (_ROOT,)
+        by_user = {
+            name: tuple(permission for role in _repeated(user, 3) for permission in granted.get(role, ()))
+            for name, user in users.items()
+        }
+        revision = int.from_bytes(settings.get(b"authRevision", b""), "big")
+        if revision and bolt.meta.txid == facts.txid:
+            return Policy(revision, by_user)
+    return None
+
+
+def _records(bolt: bbolt.Bolt, name: bytes) -> Dict[bytes, bytes]:
+    bucket = bolt.bucket(name)
+    return {bytes(item.key): bytes(item.value) for item in bolt.items(bucket)} if bucket is not None else {}
+
+
+def _permission(message: bytes) -> Permission:
+    fields = _fields(message)
+    return Permission(as_int(fields.get(1, _READ)), as_bytes(fields.get(2, b"")), as_bytes(fields.get(3, b"")))
+
+
+def _request_fields(entry: Entry) -> Dict[int, Union[int, bytes]]:
+    return _fields(entry.data) if entry.type == messages.ENTRY_NORMAL else {}
+
+
+def _fields(message: bytes) -> Dict[int, Union[int, bytes]]:
+    return {number: value for number, _, value in protowire.fields(message)}
+
+
+def _repeated(message: bytes, wanted: int) -> Iterator[bytes]:
+    return (as_bytes(value) for number, _, value in protowire.fields(message) if number == wanted)
