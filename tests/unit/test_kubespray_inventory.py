@@ -21,7 +21,7 @@ def test_k8s_cluster_need_not_be_declared(tmp_path):
     [
         *((value, True, False) for value in ("yes", "'true'", "2", "'{{ unset | default(true) }}'")),
         *((value, False, False) for value in ("off", "0", "", "''", "'False'", "'{{ zero }}'", "'{{ word | bool }}'")),
-        *((value, True, True) for value in ("'false'", "n", "'{{ word }}'")),
+        *((value, False, True) for value in ("'false'", "n", "'{{ word }}'")),
         ("'{{ groups.all | length > 9 }}'", False, True),
     ],
 )

@@ -138,9 +138,10 @@ class _Asked:
         return self.text(name).strip().lower() in TRUE
 
     def condition(self, name: str) -> bool:
-        """Return a variable that Kubespray tests without ``| bool``, so that even the string "false" is true.
+        """Return a variable that Kubespray tests without ``| bool``.
 
-        The variable passes through a template, where Ansible before 2.19 converts only "True" and "False".
+        What Kubespray makes of a string such as "false" depends on Ansible's version: 2.17 treats it as true, and 2.19 rejects
+        it. Such a string counts as false here, with a note.
         """
         written = self.host.variables.get(name)
         value = evaluate(written, self.host)
@@ -150,8 +151,10 @@ class _Asked:
             return False
         if isinstance(value, str) and value.lower() not in TRUE:
             self.notes.append(
-                f"{name} is the string {value[:80]!r}, which Kubespray treats as true; write False to turn it off"
+                f"{name} is the string {value[:80]!r}. requorum reads it as false, but Kubespray may have read it as true; "
+                "check the hosts, then write True or False"
             )
+            return False
         return True
 
 
