@@ -71,3 +71,10 @@ def test_the_inventory_of_a_command_overrides_the_shared_one(monkeypatch):
     monkeypatch.setenv("ANSIBLE_INVENTORY", "shared")
     monkeypatch.setenv("REQUORUM_SURVEY_INVENTORY", "own")
     assert options_set("requorum survey") == {("-i", "--inventory"): "own"}
+
+
+def test_a_bad_value_names_its_variable(monkeypatch):
+    monkeypatch.setenv("REQUORUM_SURVEY_OUTPUT", "jsn")
+    with pytest.raises(click.BadParameter) as caught:
+        CONTEXTS["requorum survey"].command.make_context("survey", [], CONTEXTS["requorum"])
+    assert "REQUORUM_SURVEY_OUTPUT" in caught.value.format_message()

@@ -16,6 +16,12 @@ class _Option(click.Option):
     def resolve_envvar_value(self, ctx: click.Context) -> str | None:
         return next(filter(None, map(os.environ.get, names(self, ctx))), None)
 
+    def get_error_hint(self, ctx: click.Context | None) -> str:
+        hint = super().get_error_hint(ctx)
+        if ctx and ctx.get_parameter_source(self.name or "") is click.core.ParameterSource.ENVIRONMENT:
+            return f"{hint} (from {next(filter(os.environ.get, names(self, ctx)))})"
+        return hint
+
 
 def enable(command: click.Command) -> None:
     """Make every option of a command read all of its variables."""
