@@ -101,7 +101,9 @@ def test_the_page_from_an_ascii_locale_rebuilds_the_cluster(hostile, requorum, f
     page = MarkdownIt().render(done.stdout) if form == "md" else done.stdout
     assert "<b>" not in page
     blocks = re.findall(r"<pre>.*?</pre>", page.partition("<h3>")[2], re.DOTALL)
-    for script in (html.unescape(re.sub(r"<[^>]*>", "", block)) for block in blocks):
+    scripts = [html.unescape(re.sub(r"<[^>]*>", "", block)) for block in blocks]
+    assert form == "html" or all(script in done.stdout for script in scripts), "the Markdown source can be copied too"
+    for script in scripts:
         if "snapshot" in script:
             wait_until(lambda: all(process.poll() is not None for process in hostile.running), "pkill ends each etcd")
         if "sha256sum" in script:

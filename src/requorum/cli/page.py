@@ -110,10 +110,12 @@ def _plain(text: str) -> str:
 
 
 def _code(*lines: str) -> str:
+    """Return a fenced block. Indenting it would split continued words for someone who copies from the Markdown source."""
     indent = wrapping.SCRIPT_INDENT
     script = [indent + screen.printable(line) for line in lines]
-    return "\n".join(
-        indent + (row.before + line[row.start : row.end] + row.after).removeprefix(indent)
-        for line, rows in zip(script, wrapping.script(script, COLUMNS), strict=True)
-        for row in rows
+    rows = (
+        (row.before + line[row.start : row.end] + row.after).removeprefix(indent)
+        for line, layout in zip(script, wrapping.script(script, COLUMNS), strict=True)
+        for row in layout
     )
+    return "\n".join(["```", *rows, "```"])

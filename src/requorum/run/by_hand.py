@@ -10,8 +10,10 @@ from requorum.proof.alarms import LONG_TIMEOUT
 from requorum.shellwords import THEN, Line, comment, line, literal_pattern, matching, operands
 
 LOG_IN = comment(
-    "authentication is enabled: add --user=root to each etcdctl command, and enter the password when asked"
+    "authentication is enabled; first run this by itself, and type the password: "
+    "read -rs ETCDCTL_PASSWORD; export ETCDCTL_PASSWORD ETCDCTL_USER=root"
 )
+"""Not etcdctl's own prompt: from a command in the background, it would send the password to the shell."""
 
 
 def ctl(members: Sequence[PlanMember], *, slow: bool = False) -> list[str]:
