@@ -129,7 +129,7 @@ def test_corrupt_leads_to_member_replace(requorum: Requorum, made: Make) -> None
     do(requorum, live, "member", "replace", "m2", code=3)
     said = do(requorum, live, "maintain", code=4)
     assert "all members have one hash now" in said
-    type_what_it_says(live, f"{said} .")
+    type_what_it_says(live, said)
     put(live.members[1], "/after")
 
 

@@ -389,7 +389,7 @@ def test_the_login_ends_under_a_time_limit(requorum: Requorum, made: Make) -> No
     """It goes on; a check tells of a shutdown that is half done, and of one that is whole."""
     live = written(made(0))
     child = requorum.stopped_at("begin", "settle", 1, "shutdown", "-i", live.inventory, *live.yes, "--within=10m")
-    assert "has not ended" in requorum.start("check", "-i", live.inventory).communicate(timeout=300)[0]
+    assert "[unfinished]" in requorum.start("check", "-i", live.inventory).communicate(timeout=300)[0]
     for number in (signal.SIGHUP, signal.SIGTERM, signal.SIGCONT):
         child.send_signal(number)
     requorum.end(child, code=0)

@@ -162,10 +162,10 @@ def _gate_corrupt(world: World, survey: Survey) -> None:
     odd = [name for name, digest in hashes.items() if digest != common]
     what, hint = "the members cannot be compared now", "keep every disk; requorum survey --verify says what they hold"
     if comparable and count == len(survey.members):
-        what, hint = "all members have one hash now", f"if that data is right (look at a backup): {disarm}"
+        what, hint = "all members have one hash now", f"if that data is right (look at a backup): `{disarm}`"
     elif comparable and odd and 2 * count > len(survey.members):
         what = f"{', '.join(odd)} differs from the other {count}"
-        hint = f"{'; '.join(f'requorum member replace {operand(name)}' for name in odd)} (its old data is kept); then: {disarm}"
+        hint = f"{'; '.join(f'requorum member replace {operand(name)}' for name in odd)} (its old data is kept); then: `{disarm}`"
     raise Refused(
         f"a CORRUPT alarm stands: etcd has found members with different data, and refuses every write; {what}",
         code="corrupt-alarm",
