@@ -152,6 +152,8 @@ def test_one_member_restored_under_the_same_token(requorum: Requorum, three: Clu
 def test_an_old_disk_is_not_ahead_of_a_restore_that_has_all_its_writes(requorum, three, more):
     """Clients' transactions have failed since, so counting WAL entries would put the restore too early."""
     three.start()
+    # End with a put: --mark-compacted erases trailing deletes, and then only a lower bound can be found.
+    three.call("/v3/kv/put", key=b64("last"), value=b64("x"))
     restored_at = three.revision()
     three.save_snapshot()
     three.kill()
@@ -160,3 +162,19 @@ def test_an_old_disk_is_not_ahead_of_a_restore_that_has_all_its_writes(requorum,
     report = requorum.json("survey", "-i", three.inventory, code=0)
     assert {member["db"]["restored_revision"] for member in report["survey"]["members"][:2]} == {restored_at}
     assert report["verdict"]["rule_code"] == "quorum-running", report["verdict"]["summary"]
+
+
+@pytest.mark.slow
+def test_restored_revision_is_a_lower_bound_if_compaction_erased_the_last_writes(requorum, three):
+    three.start()
+    three.call("/v3/kv/put", key=b64("kept"), value=b64("x"))
+    last_kept = three.revision()
+    three.call("/v3/kv/put", key=b64("erased"), value=b64("x"))
+    three.call("/v3/kv/deleterange", key=b64("erased"))
+    three.save_snapshot()
+    three.kill()
+    _restore_by_hand(three, three.members[:2], "--bump-revision=1000000", "--mark-compacted")
+    _write(three, 2, "since/", 8 * LOST)
+    report = requorum.json("survey", "-i", three.inventory, code=0)
+    for member in report["survey"]["members"][:2]:
+        assert last_kept <= member["db"]["restored_revision"] <= last_kept + 2
