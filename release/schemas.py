@@ -22,15 +22,16 @@ from requorum.reports.rebuild import Rebuild
 from requorum.reports.status import Status
 from requorum.reports.survey import SurveyAndVerdict
 from requorum.run import kinds
+from requorum.survey.evidence import Unknown
 
 RELEASED = Path(__file__).with_name("schemas.json")
 Shapes = dict[str, dict[str, list[str]]]
-"""Of each type its fields, and of each field what it may be. ``optional``: a file may lack it."""
+"""The JSON forms of each field of each object. Objects are keyed by schema and field path, so classes can be renamed."""
 
 
 def today() -> Shapes:
     """Reports, plans, the results that a journal keeps of each step, and the exit codes."""
-    shapes: Shapes = {"exit codes": {str(code): [text] for code, text in errors.exit_codes().items()}}
+    shapes: Shapes = {"exit codes": {str(code): ["int"] for code in errors.exit_codes()}}
     for root in (
         SurveyAndVerdict,
         Plan,
@@ -48,33 +49,41 @@ def today() -> Shapes:
         power.Startup,
         power.Maintenance,
     ):
-        _forms(root, shapes)
-    shapes["steps"] = {kind: [*_forms(step.result, shapes), "optional"] for kind, step in kinds.TYPES.items()}
+        _forms(root, "report", shapes)
+    shapes["steps"] = {kind: [*_forms(step.result, f"steps.{kind}", shapes), "optional"] for kind, step in kinds.TYPES.items()}
     return dict(sorted(shapes.items()))
 
 
-def _forms(hint: Any, shapes: Shapes) -> list[str]:
+def _forms(hint: Any, path: str, shapes: Shapes, parents: tuple[object, ...] = ()) -> list[str]:
+    """Return the JSON forms of ``hint``, and add the objects in it to ``shapes`` under ``path``."""
     origin, args = typing.get_origin(hint), [arg for arg in typing.get_args(hint) if arg is not ...]
     if origin is typing.Literal:
         return [repr(arg) for arg in args]
     if origin is not None:
         kind = "" if origin in (typing.Union, types.UnionType) else "list of " if origin in (tuple, list) else "map of "
-        return sorted({kind + form for arg in args for form in _forms(arg, shapes)})
-    name = str(hint.__name__)
-    if dataclasses.is_dataclass(hint):
-        name = f"{hint.__module__.removeprefix('requorum.')}.{name}"
-        if name in shapes:
-            return [name]
-        shapes[name], hints = {}, typing.get_type_hints(hint)  # an address holds that of its bastion
-        shapes[name] = {field.name: _field(field, hints[field.name], shapes) for field in dataclasses.fields(hint)}
-    return [name]
+        return sorted({kind + form for arg in args for form in _forms(arg, path, shapes, parents)})
+    if not dataclasses.is_dataclass(hint):
+        return [str(hint.__name__)]
+    hints = typing.get_type_hints(hint)
+    variant = _variant(hints)
+    if hint not in parents:  # an address contains the address of its bastion
+        path = "unknown" if hint is Unknown else _schema_of(hint) or path + variant
+        shapes[path] = {}
+        for field in dataclasses.fields(hint):
+            forms = _forms(hints[field.name], f"{path}.{field.name}", shapes, (*parents, hint))
+            required = field.default is dataclasses.MISSING and field.default_factory is dataclasses.MISSING
+            shapes[path][field.name] = forms if required else [*forms, "optional"]
+    return ["unknown" if hint is Unknown else _schema_of(hint) or f"object{variant}"]
 
 
-def _field(field: "dataclasses.Field[Any]", hint: Any, shapes: Shapes) -> list[str]:
-    needed = field.default is dataclasses.MISSING and field.default_factory is dataclasses.MISSING
-    return ([repr(field.default)] if field.name == "schema" else _forms(hint, shapes)) + (
-        [] if needed else ["optional"]
-    )
+def _schema_of(cls: Any) -> str:
+    return next((str(field.default) for field in dataclasses.fields(cls) if field.name == "schema"), "")
+
+
+def _variant(hints: dict[str, Any]) -> str:
+    """Return the fixed ``kind`` that distinguishes an object from the others in a union, if it has one."""
+    kinds = typing.get_args(hints.get("kind"))
+    return f"<{kinds[0]}>" if len(kinds) == 1 else ""
 
 
 def broken(released: Shapes, now: Shapes) -> Iterator[str]:
