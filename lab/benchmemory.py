@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import Any
 
 from lab import largedb
-from requorum.hosts import bundle, wire
+from requorum.hosts.rpc import bundle, codec
 
 KEYS = 2_000_000
 """Of some 4 kB each: 8 GB, which is the most that etcd's own documentation recommends."""
@@ -41,9 +41,9 @@ def _request(db: Path) -> bytes:
     """What a host's agent is sent: itself, and one call."""
     call = {
         "id": 1,
-        "call": "requorum.survey.disks:read_snapshot",
-        "args": wire.encode((str(db), "host")),
-        "kwargs": wire.encode({"in_full": True}),
+        "call": "requorum.survey.readers.data_dir:read_snapshot",
+        "args": codec.encode((str(db), "host")),
+        "kwargs": codec.encode({"in_full": True}),
     }
     raw = bundle.made()
     return b"%d\n%s%s\n" % (len(raw), raw, json.dumps(call).encode())

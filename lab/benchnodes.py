@@ -20,8 +20,8 @@ from typing import Any
 from lab import apiserver, benchmemory, benchpower, nodeobjects
 from lab.apiserver import LEASES, NODES, ApiServer
 from lab.programs import LabError, path_of_operator, run
-from requorum.hosts.everywhere import at_once
-from requorum.survey.evidence import SHUTDOWN, STARTUP
+from requorum.evidence.model import SHUTDOWN, STARTUP
+from requorum.hosts.parallel import at_once
 
 CLIENTS = 8
 POLL_SECONDS = 0.1

@@ -5,7 +5,7 @@ from typing import Any
 
 from manual.pages import NOTICE
 from requorum import error_codes, warning_codes
-from requorum.survey import codes as survey
+from requorum.evidence import codes as survey
 from requorum.verdict import codes as verdict
 from requorum.verdict.rules import RULES
 

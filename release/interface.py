@@ -15,8 +15,8 @@ from typing import Any, TypedDict
 import click
 
 from requorum import operations, reports
-from requorum.cli import variables
-from requorum.cli.commands import cli
+from requorum.cli import env_vars
+from requorum.cli.registry import cli
 
 RELEASED = Path(__file__).with_name("interface.json")
 _MODULES = ("requorum.errors", "requorum.inventory.ansible")
@@ -84,7 +84,7 @@ def _of_command(context: click.Context) -> Contract:
         if isinstance(param, click.Option):
             label = next(flag for flag in param.opts if flag.startswith("--"))
             offers += [flag if param.is_flag else f"{flag} VALUE" for flag in (*param.opts, *param.secondary_opts)]
-            traits += [f"reads {name}" for name in variables.names(param, context)]
+            traits += [f"reads {name}" for name in env_vars.names(param, context)]
         else:
             label = f"argument {[argument.name for argument in arguments].index(param.name) + 1}"
             offers.append(label)

@@ -8,8 +8,8 @@ import click
 
 from release import common
 from requorum import __version__
-from requorum.cli import topics
-from requorum.cli.commands import COMMANDS, cli
+from requorum.cli import help_topics
+from requorum.cli.registry import COMMANDS, cli
 
 
 def pages() -> Iterator[tuple[str, str]]:
@@ -23,10 +23,12 @@ def pages() -> Iterator[tuple[str, str]]:
         ]
         for typed, (_, does) in group.items():
             yield _command(_context(root, typed), does, [])
-    more += [".SH TOPICS", *_list((f"requorum-{name}(7)", about) for name, about in topics.TOPICS.items())]
+    more += [".SH TOPICS", *_list((f"requorum-{name}(7)", about) for name, about in help_topics.TOPICS.items())]
     yield _command(root, common.SUMMARY, [".SH COMMANDS", *more])
-    for name, about in topics.TOPICS.items():
-        yield _page(f"requorum-{name}", 7, about, [".SH DESCRIPTION", ".nf", ".in 0", _roff(topics.text(name)), ".fi"])
+    for name, about in help_topics.TOPICS.items():
+        yield _page(
+            f"requorum-{name}", 7, about, [".SH DESCRIPTION", ".nf", ".in 0", _roff(help_topics.text(name)), ".fi"]
+        )
 
 
 def _context(context: click.Context, typed: str) -> click.Context:

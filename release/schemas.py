@@ -12,7 +12,8 @@ from pathlib import Path
 from typing import Any
 
 from requorum import errors
-from requorum.procedures.values import Plan
+from requorum.evidence.model import Unknown
+from requorum.procedures.model import Plan
 from requorum.proof.check import Check
 from requorum.rehearsal.rehearse import Result
 from requorum.reports import power, runs
@@ -21,8 +22,7 @@ from requorum.reports.ready import Ready
 from requorum.reports.rebuild import Rebuild
 from requorum.reports.status import Status
 from requorum.reports.survey import SurveyAndVerdict
-from requorum.run import kinds
-from requorum.survey.evidence import Unknown
+from requorum.run.engine import registry
 
 RELEASED = Path(__file__).with_name("schemas.json")
 Shapes = dict[str, dict[str, list[str]]]
@@ -50,7 +50,9 @@ def today() -> Shapes:
         power.Maintenance,
     ):
         _forms(root, "report", shapes)
-    shapes["steps"] = {kind: [*_forms(step.result, f"steps.{kind}", shapes), "optional"] for kind, step in kinds.TYPES.items()}
+    shapes["steps"] = {
+        kind: [*_forms(step.result, f"steps.{kind}", shapes), "optional"] for kind, step in registry.TYPES.items()
+    }
     return dict(sorted(shapes.items()))
 
 

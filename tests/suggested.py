@@ -1,6 +1,7 @@
 """Parse every ``requorum ...`` command that some output suggests with the real command line, without running it.
 
-The shared runners call :func:`check` on all output. Where a command ends is decided by :mod:`requorum.cli.suggestions`, as on the
+The shared runners call :func:`check` on all output. Where a command ends is decided by
+:mod:`requorum.cli.terminal.suggestions`, as on the
 screen; that rule takes any option and any word that is not prose, whether or not the command accepts it.
 """
 
@@ -14,8 +15,8 @@ import shlex
 import click
 from ruamel.yaml import YAML, YAMLError
 
-from requorum.cli import suggestions
-from requorum.cli.commands import cli
+from requorum.cli.registry import cli
+from requorum.cli.terminal import suggestions
 from requorum.errors import RequorumError
 
 PLACEHOLDERS = {"A,B,C", "COMMAND", "DATA-DIR", "DIR", "FILE", "HOST", "ID", "INVENTORY", "N", "NAME", "RUN", "TIME"}

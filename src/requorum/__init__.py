@@ -1,3 +1,7 @@
-"""requorum brings a dead etcd cluster back, with nothing lost that its disks still hold."""
+"""requorum recovers a dead etcd cluster without losing anything that is still on disk."""
+
+from requorum import aliases
 
 __version__ = "0.2.0"
+
+aliases.install()

@@ -3,7 +3,7 @@
 import shutil
 from dataclasses import dataclass, replace
 
-from requorum.hosts import processes
+from requorum.hosts.system import processes
 from requorum.rehearsal.gateway import Gateway, b64
 
 from . import clusters

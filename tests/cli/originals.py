@@ -5,7 +5,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from requorum.deployments.runnames import HELD
+from requorum.deployments.run_names import HELD
 from requorum.rehearsal import wreck
 from requorum.rehearsal.cluster import Member
 from requorum.rehearsal.gateway import Gateway, NoAnswer

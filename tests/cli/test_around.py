@@ -13,10 +13,10 @@ from typing import Any
 import pytest
 
 from requorum.etcdfiles.replay import v2keys
-from requorum.hosts import processes
+from requorum.hosts.system import processes
 from requorum.rehearsal import wreck
 from requorum.rehearsal.gateway import NoAnswer, b64
-from requorum.survey import around
+from requorum.survey.readers import leftovers
 
 from . import clusters, originals
 from .clusters import Cluster
@@ -157,7 +157,7 @@ def test_its_own_data_is_nothing_found(three: Cluster) -> None:
     """A configuration names the member's own data dir: that is not read a second time, as another folder with a member."""
     member = three.first
     wal_dir = str(member.data_dir / "member/wal")
-    assert around.look(str(member.data_dir), wal_dir, configs=(str(member.config),), member_id=1).folders == ()
+    assert leftovers.look(str(member.data_dir), wal_dir, configs=(str(member.config),), member_id=1).folders == ()
 
 
 @pytest.mark.parametrize("named", ["etcd.yaml.bak", "etcd.yaml.2024-01-01~", "beside"])

@@ -12,7 +12,7 @@ from lab import etcds
 from requorum.etcdfiles.mvcc import dbfile
 from requorum.etcdfiles.replay import permissions, requests, simulate
 from requorum.etcdfiles.wal import waldir
-from requorum.survey import applied, readings
+from requorum.survey.readers import applied_index, cache
 
 from . import secured
 from .process import finding_codes
@@ -90,7 +90,7 @@ def test_each_decision_agrees_with_etcd(live, tmp_path):
     for db, first, last, revision in batches:
         facts = dbfile.read_facts(db)
         entries = [log.entries[index] for index in range(first, last + 1)]
-        outcome = applied.store_of(facts, readings.read(db, simulate.keys_wanted(entries))).apply(entries)
+        outcome = applied_index.store_of(facts, cache.read(db, simulate.keys_wanted(entries))).apply(entries)
         assert outcome.revision == revision if outcome.exact else outcome.revision >= revision, (
             outcome,
             revision,

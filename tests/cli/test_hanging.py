@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from requorum.hosts import processes
+from requorum.hosts.system import processes
 
 from . import clusters
 from .clusters import Cluster

@@ -9,7 +9,7 @@ from dataclasses import replace
 import pytest
 from ruamel.yaml import YAML
 
-from requorum.hosts import processes
+from requorum.hosts.system import processes
 from tests.unprivileged import write_sudo
 
 from . import clusters

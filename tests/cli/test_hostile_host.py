@@ -43,7 +43,7 @@ for line in sys.stdin.buffer:
         "deeper": "[" * 100000,
         "many": '{{"id": %d, "ok": {{"tuple": [' + "[]," * 20000000 + "[]]}}}}",
         "other type": '{{"id": %d, "ok": 5}}',
-        "another class": '{{"id": %d, "ok": {{"class": "requorum.hosts.address:Address", "fields": {{"host": "x"}}}}}}',
+        "another class": '{{"id": %d, "ok": {{"class": "requorum.hosts.ssh.address:Address", "fields": {{"host": "x"}}}}}}',
         "no class": '{{"id": %d, "ok": {{"class": "requorum.cli.main:cli", "fields": {{}}}}}}',
         "a file": '{{"id": %d, "error": {{"file": ["/x", "\\\\u001b[2Jdamaged"]}}}}',
         "half an error": '{{"id": %d, "error": {{"os": ["x"]}}}}',

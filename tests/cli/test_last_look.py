@@ -14,15 +14,16 @@ from requorum.etcd import binaries
 from requorum.etcdfiles import datadir
 from requorum.etcdfiles.mvcc import dbfile
 from requorum.etcdfiles.wal import scan, waldir
-from requorum.hosts.address import HERE
+from requorum.evidence import codec
 from requorum.hosts.connection import Connections, Here
-from requorum.procedures.values import Plan
+from requorum.hosts.ssh.address import HERE
+from requorum.procedures.model import Plan
 from requorum.rehearsal import cluster, damage
 from requorum.rehearsal.cluster import Member
 from requorum.rehearsal.gateway import NoAnswer, b64
-from requorum.run import alive, journal
-from requorum.run.context import Context
-from requorum.survey import codec
+from requorum.run.state import journal
+from requorum.run.support import live_guard
+from requorum.run.support.context import Context
 from requorum.workbench import audit
 
 from . import clusters
@@ -476,13 +477,13 @@ def test_alive_at_the_last_moment(
     made = journal.create(codec.decode(path.read_bytes(), Plan))
     with Connections({member.name: HERE for member in three.members}) as connections:
         context = Context(journal=made, connections=connections, ask=lambda _: True)
-        alive.refuse_living(context, made.plan.members)
+        live_guard.refuse_living(context, made.plan.members)
         three.start()
         with pytest.raises(Refused, match="stops nothing that lives") as caught:
-            alive.refuse_living(context, made.plan.members)
+            live_guard.refuse_living(context, made.plan.members)
         assert "requorum fence" in caught.value.hint
         with pytest.raises(Refused, match="m2 answers"):
-            alive.refuse_living(context, [made.plan.member("m2")], "m1 may be fenced")
+            live_guard.refuse_living(context, [made.plan.member("m2")], "m1 may be fenced")
         for child in three.running[:2]:
             child.kill()
             child.wait(10)
@@ -491,7 +492,7 @@ def test_alive_at_the_last_moment(
 
 def _refuses_nothing(context: Context) -> bool:
     try:
-        alive.refuse_living(context, context.plan.members)
+        live_guard.refuse_living(context, context.plan.members)
     except Refused:
         return False
     return True

@@ -31,13 +31,14 @@ def test_what_needs_linux_is_refused(mac, three):
 
 def test_local_programs_and_hooks_run_and_time_out(mac):
     script = """
-from requorum.hosts import hookprocess, programs
-print(hookprocess.run_here(["sh", "-c", "exit 5"], {}, "/", 60, bool).status)
-print(hookprocess.run_here(["sleep", "600"], {}, "/", 0.1, bool).how)
+from requorum.hosts import hook_process
+from requorum.hosts.system import commands
+print(hook_process.run_here(["sh", "-c", "exit 5"], {}, "/", 60, bool).status)
+print(hook_process.run_here(["sleep", "600"], {}, "/", 0.1, bool).how)
 try:
-    programs.run(["sleep", "600"], seconds=0.1)
+    commands.run(["sleep", "600"], seconds=0.1)
 except programs.TimedOut:
-    print(programs.run(["echo", "ran"], seconds=60).out)
+    print(commands.run(["echo", "ran"], seconds=60).out)
 """
     output = subprocess.check_output([sys.executable, "-c", script], env=mac.env, text=True)
     assert output.split() == ["5", "timed-out", "ran"]

@@ -13,7 +13,7 @@ import pytest
 
 from lab import etcds
 from requorum.etcdfiles.wal import waldir
-from requorum.hosts import processes
+from requorum.hosts.system import processes
 from requorum.rehearsal import cluster, damage
 from requorum.rehearsal.gateway import b64
 

@@ -10,10 +10,10 @@ import pytest
 from lab import apiserver
 from lab.apiserver import NODES
 from lab.programs import run
+from requorum.evidence.model import SHUTDOWN
 from requorum.procedures.shutdown import SNAPSHOTS_KEPT
 from requorum.rehearsal import cluster
-from requorum.run.steps.back_up import NAME
-from requorum.survey.evidence import SHUTDOWN
+from requorum.run.steps.power.back_up import NAME
 from tests.contract.test_kubernetes_api import NAMES, STRIP, register
 
 pytestmark = pytest.mark.slow

@@ -16,7 +16,7 @@ import pytest
 from lab import etcds
 from requorum.etcdfiles.mvcc import dbfile, verify
 from requorum.etcdfiles.wal import waldir
-from requorum.hosts import processes
+from requorum.hosts.system import processes
 from requorum.rehearsal import audit, cluster, damage
 from requorum.rehearsal.cluster import Member
 from requorum.rehearsal.gateway import NoAnswer

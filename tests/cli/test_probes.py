@@ -10,12 +10,12 @@ from lab import conda
 from lab.programs import run
 from requorum import operations
 from requorum.etcdfiles.mvcc import users
-from requorum.hosts import net
 from requorum.hosts.credentials import Credentials
-from requorum.hosts.shell import Shell
+from requorum.hosts.shell.connection import Shell
+from requorum.hosts.system import net
 from requorum.operations.credentials import EtcdAuth, resolve
-from requorum.survey import health, without_python
-from requorum.survey.endpoint import Denied
+from requorum.survey.member import health, shell_fallback
+from requorum.survey.member.endpoint import Denied
 from tests.contract.test_agent import Agent
 from tests.contract.test_hosts import _open
 
@@ -86,7 +86,7 @@ def test_logins_on_a_host_without_python(make):
     for number in range(20):  # enough for the bucket to need pages of its own
         live.ctl("user", "add", f"{number:0>900}:x")
     live.kill()
-    assert without_python.read_user(host, str(live.db), "root") == users.read_user(str(live.db), "root") is not None
+    assert shell_fallback.read_user(host, str(live.db), "root") == users.read_user(str(live.db), "root") is not None
 
 
 @VERSIONS

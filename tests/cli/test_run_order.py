@@ -6,7 +6,7 @@ from dataclasses import replace
 
 import pytest
 
-from requorum.run import order
+from requorum.run.history import run_order
 from tests.unit.test_weaker import REBUILD
 
 from . import clusters, history
@@ -107,5 +107,5 @@ def test_an_unfinished_run_is_superseded_too(requorum, one, trace):
 def test_the_clock_only_orders_plans_that_do_not_list_each_other():
     old = replace(REBUILD, run="old", made="2026-01-02T00:00:00+00:00")
     new = replace(REBUILD, run="new", made="2023-01-01T00:00:00+00:00", earlier_runs=("old",))
-    assert (order.is_later(new, old), order.is_later(old, new)) == (True, False)
-    assert order.is_later(old, replace(new, earlier_runs=()))
+    assert (run_order.is_later(new, old), run_order.is_later(old, new)) == (True, False)
+    assert run_order.is_later(old, replace(new, earlier_runs=()))

@@ -9,7 +9,7 @@ import pytest
 from requorum.etcdfiles.faults import EtcdFileError
 from requorum.etcdfiles.mvcc import dbfile
 from requorum.etcdfiles.wal import waldir
-from requorum.hosts import net
+from requorum.hosts.system import net
 from requorum.rehearsal import cluster, events, wreck
 from requorum.rehearsal.cluster import Member
 from requorum.rehearsal.gateway import Gateway, NoAnswer, b64

@@ -5,7 +5,7 @@ import re
 
 import pytest
 
-from requorum.cli import waiting
+from requorum.cli.terminal import waiting
 
 from .process import argv, finding_codes, wait_until
 from .slow_hosts import SlowHosts

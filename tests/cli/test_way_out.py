@@ -16,10 +16,10 @@ from pathlib import Path
 
 import pytest
 
-from requorum.hosts import linefile
+from requorum.hosts.system import append_only
 from requorum.rehearsal import cluster
 from requorum.rehearsal.cluster import Member
-from requorum.run.journal import ROOM
+from requorum.run.state.journal import ROOM
 
 from . import clusters
 from .clusters import Cluster
@@ -210,7 +210,7 @@ def _on_a_full_disk(folder: Path) -> None:
     _copy(kept, folder)
     shutil.rmtree(kept)
     for journal in folder.rglob("journal.jsonl"):
-        linefile.reserve(journal, ROOM)  # as the run had done it: a copy does not keep that
+        append_only.reserve(journal, ROOM)  # as the run had done it: a copy does not keep that
     fill(folder)
 
 

@@ -22,11 +22,14 @@ from requorum.etcd import binaries
 from requorum.etcdfiles.bolt import bbolt
 from requorum.etcdfiles.faults import EtcdFileError
 from requorum.etcdfiles.mvcc import verify
-from requorum.hosts import bounds, bundle, busy, files, net, openssh, programs, wire
-from requorum.hosts.bounds import seconds_of
-from requorum.hosts.channel import Channel, Lost
-from requorum.survey import disks
-from requorum.survey.evidence import DbEvidence
+from requorum.evidence.model import DbEvidence
+from requorum.hosts import timeouts
+from requorum.hosts.rpc import bundle, codec
+from requorum.hosts.rpc.client import Channel, Lost
+from requorum.hosts.ssh import client
+from requorum.hosts.system import commands, files, flock, net
+from requorum.hosts.timeouts import seconds_of
+from requorum.survey.readers import data_dir
 
 pytestmark = pytest.mark.timeout(300)
 
@@ -39,7 +42,7 @@ class Agent:
             [python, "-I", "-S", "-u", "-c", first + bundle.BOOT],
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,
-            env={"PATH": programs.PATH},
+            env={"PATH": commands.PATH},
             cwd=folder,
         )
         raw = bundle.made()
@@ -68,7 +71,7 @@ class Agent:
     def ask(self, function: Callable[..., Any], *args: Any, **kwargs: Any) -> None:
         """Send a call without waiting for its answer."""
         name = f"{function.__module__}:{function.__qualname__}"
-        request = {"id": 1, "call": name, "args": wire.encode(args), "kwargs": wire.encode(kwargs)}
+        request = {"id": 1, "call": name, "args": codec.encode(args), "kwargs": codec.encode(kwargs)}
         assert self.child.stdin is not None
         self.child.stdin.write(json.dumps(request).encode() + b"\n")
         self.child.stdin.flush()
@@ -78,8 +81,8 @@ class Agent:
         self.ask(function, *args, **kwargs)
         answer = self.answer()
         if "error" in answer:
-            wire.raise_error(answer["error"])
-        return wire.decode(answer["ok"])
+            codec.raise_error(answer["error"])
+        return codec.decode(answer["ok"])
 
 
 @pytest.fixture
@@ -160,10 +163,10 @@ def test_the_same_evidence(agent: Agent, disks_of: Path) -> None:
     """A member read there in full is what it is when it is read here, checksums included."""
     data = str(disks_of / "m1" / "data")
     wal = f"{data}/member/wal"
-    read = agent.call(disks.read_member, data, wal, in_full=True)
-    assert read == disks.read_member(data, wal, in_full=True)
+    read = agent.call(data_dir.read_member, data, wal, in_full=True)
+    assert read == data_dir.read_member(data, wal, in_full=True)
     db = f"{data}/member/snap/db"
-    assert agent.call(disks.fault_of_restored, db, db, bump=0) == ""
+    assert agent.call(data_dir.fault_of_restored, db, db, bump=0) == ""
 
 
 @pytest.fixture
@@ -209,14 +212,14 @@ def test_several_processes_read_a_large_db_there(tmp_path: Path, disks_of: Path,
     )
     assert [int(word) for word in done.stdout.split()] == [alone.hash, alone.live_keys, alone.states.live[-1]]
     os.truncate(db, verify.SHARED_FROM)  # as large as what is shared out: a hole behind what the db says it has
-    read = agent.call(disks.read_snapshot, str(db), "here", in_full=True)
-    assert read == disks.read_snapshot(str(db), "here", in_full=True)
+    read = agent.call(data_dir.read_snapshot, str(db), "here", in_full=True)
+    assert read == data_dir.read_snapshot(str(db), "here", in_full=True)
     assert isinstance(read.db, DbEvidence)
 
 
 def test_nothing_of_others_is_run(agent: Agent) -> None:
     """A function of another package is refused, however it is named."""
-    with pytest.raises(wire.WireFault):
+    with pytest.raises(codec.WireFault):
         agent.call(shutil.rmtree, "/nowhere")
 
 
@@ -225,14 +228,14 @@ def test_errors_come_back_as_what_they_are(agent: Agent, tmp_path: Path) -> None
     with pytest.raises(FileNotFoundError) as missing:
         agent.call(files.read_file, tmp_path / "nothing")
     assert missing.value.filename == str(tmp_path / "nothing")
-    with pytest.raises(programs.ExitedNonZero) as ended:
-        agent.call(programs.run, ["/bin/sh", "-c", "echo why >&2; exit 3"], seconds=5)
+    with pytest.raises(commands.ExitedNonZero) as ended:
+        agent.call(commands.run, ["/bin/sh", "-c", "echo why >&2; exit 3"], seconds=5)
     assert (ended.value.detail, ended.value.command) == ("why", "/bin/sh -c 'echo why >&2; exit 3'")
-    with pytest.raises(programs.TimedOut):
-        agent.call(programs.run, ["/bin/sleep", "20"], seconds=0.2)
+    with pytest.raises(commands.TimedOut):
+        agent.call(commands.run, ["/bin/sleep", "20"], seconds=0.2)
     (tmp_path / "db").write_bytes(b"x" * 9000)
     with pytest.raises(EtcdFileError) as bad:
-        agent.call(disks.fault_of_restored, str(tmp_path / "db"), str(tmp_path / "db"), bump=0)
+        agent.call(data_dir.fault_of_restored, str(tmp_path / "db"), str(tmp_path / "db"), bump=0)
     assert bad.value.path == str(tmp_path / "db")
     with pytest.raises(RequorumError) as ours:
         agent.call(binaries.find, [str(tmp_path)])
@@ -243,7 +246,7 @@ def test_work_goes_on_when_the_connection_ends(tmp_path: Path) -> None:
     """The end of the input ends no work that was begun: it is finished, then the agent ends."""
     agent = Agent(tmp_path)
     mark = tmp_path / "mark"
-    agent.ask(programs.run, ["/bin/sh", "-c", f"sleep 1; touch {mark}"], seconds=10)
+    agent.ask(commands.run, ["/bin/sh", "-c", f"sleep 1; touch {mark}"], seconds=10)
     agent.end_input()
     assert not mark.exists()
     agent.end()
@@ -254,11 +257,11 @@ def test_whoever_comes_next_waits_for_that_work(tmp_path: Path) -> None:
     """A file that one agent holds is not held by another before the first one has ended, work and all."""
     first, second = Agent(tmp_path), Agent(tmp_path)
     lock, mark = str(tmp_path / "busy"), tmp_path / "mark"
-    assert first.call(busy.hold, lock) is None
-    first.ask(programs.run, ["/bin/sh", "-c", f"sleep 1; touch {mark}"], seconds=10)
+    assert first.call(flock.hold, lock) is None
+    first.ask(commands.run, ["/bin/sh", "-c", f"sleep 1; touch {mark}"], seconds=10)
     first.end_input()
     told: list[str] = []
-    busy.wait("m1", lambda: second.call(busy.hold, lock, 0.1), told.append)
+    flock.wait("m1", lambda: second.call(flock.hold, lock, 0.1), told.append)
     assert mark.exists(), "the second one did not wait"
     (said,) = told
     assert "m1: waiting until" in said
@@ -271,7 +274,7 @@ def test_whoever_comes_next_waits_for_that_work(tmp_path: Path) -> None:
 def _channel() -> Channel:
     """A channel to an agent here. Killing its session leaves the agent at work, as it does where ssh is in between."""
     words = [sys.executable, "-I", "-S", "-u", "-c", bundle.BOOT]
-    session = openssh.Session(["sh", "-c"], "cat | " + openssh.as_root('exec "$@"', words, password=False), "")
+    session = client.Session(["sh", "-c"], "cat | " + client.as_root('exec "$@"', words, password=False), "")
     raw = bundle.made()
     session.stdin.write(f"{len(raw)}\n".encode() + raw)
     session.stdin.flush()
@@ -287,9 +290,9 @@ def test_a_call_that_takes_too_long_is_never_repeated_beside_itself(
     first, second = _channel(), _channel()
     with socket.create_server(("127.0.0.1", 0)) as silent:
         url = f"http://127.0.0.1:{silent.getsockname()[1]}"
-        assert first.call(busy.hold, (lock,), {}) is None
+        assert first.call(flock.hold, (lock,), {}) is None
         # The real limit is a minute: only the number is another, all that acts on it is what runs in an outage.
-        monkeypatch.setattr(bounds, "USUAL_SECONDS", 0.3)
+        monkeypatch.setattr(timeouts, "USUAL_SECONDS", 0.3)
         with pytest.raises(Lost, match="did not end within"):
             first.call(net.healthy, (url, "", "", ""), {})
         assert not first.alive
@@ -298,7 +301,7 @@ def test_a_call_that_takes_too_long_is_never_repeated_beside_itself(
         first.session.stdin.close()
         told: list[str] = []
         monkeypatch.undo()
-        busy.wait("m1", lambda: second.call(busy.hold, (lock, 0.1), {}), told.append)
+        flock.wait("m1", lambda: second.call(flock.hold, (lock, 0.1), {}), told.append)
         assert told, "the work of the first one was not waited for"
     second.session.end()
     first.session.end()
@@ -306,7 +309,7 @@ def test_a_call_that_takes_too_long_is_never_repeated_beside_itself(
 
 def test_whoever_is_no_agent_ends_the_channel() -> None:
     """Answers that are none end it: nobody waits for their own until the time is up."""
-    session = openssh.Session(["sh", "-c"], "read mark; read request; echo 7; exec sleep 60", "")
+    session = client.Session(["sh", "-c"], "read mark; read request; echo 7; exec sleep 60", "")
     channel = Channel("here", session)
     with pytest.raises(Lost):
         channel.call(net.clock, (), {})
@@ -357,4 +360,4 @@ def _sent() -> list[Path]:
 def test_limits() -> None:
     """Every call has a limit, longer where the work is long."""
     assert seconds_of(files.read_file) == 60
-    assert seconds_of(disks.read_member) > 600
+    assert seconds_of(data_dir.read_member) > 600

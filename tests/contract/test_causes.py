@@ -5,12 +5,13 @@ from pathlib import Path
 
 import pytest
 
-from requorum.deployments.process import acts as process
+from requorum.deployments.process import driver as process
 from requorum.deployments.process.values import ProcessDeployment
-from requorum.deployments.systemd import acts as systemd
+from requorum.deployments.systemd import driver as systemd
 from requorum.deployments.systemd.values import SystemdDeployment
-from requorum.hosts import programs, units
 from requorum.hosts.connection import Here
+from requorum.hosts.system import commands
+from requorum.hosts.system import systemd as system_systemd
 
 OLD = '{"level":"fatal","ts":"2026-11-01T10:00:00Z","msg":"walpb: crc mismatch, from last month"}\n'
 
@@ -84,8 +85,8 @@ class TestUnits:
             (tmp_path / name).chmod(0o755)
         (tmp_path / "journal").write_text(f"a {OLD}a etcd.service: Failed\n")
         (tmp_path / "invocation").write_text("a\n")
-        monkeypatch.setattr(programs, "PATH", f"{tmp_path}:{programs.PATH}")
-        monkeypatch.setattr(units, "_before", lambda name: tmp_path / f"{name}.before")
+        monkeypatch.setattr(commands, "PATH", f"{tmp_path}:{commands.PATH}")
+        monkeypatch.setattr(system_systemd, "_before", lambda name: tmp_path / f"{name}.before")
         assert "last month" in systemd.dead(Here(), SystemdDeployment(unit=f"{tmp_path.name}.service"), ())
         return tmp_path
 

@@ -9,11 +9,11 @@ import pytest
 
 from requorum.etcdfiles.bolt import bbolt
 from requorum.etcdfiles.mvcc import dbfile, records
+from requorum.evidence.majority import outvoted
+from requorum.evidence.model import Comparison, DbEvidence, Footing
 from requorum.rehearsal import cluster, damage, events
 from requorum.rehearsal.gateway import Gateway, b64
 from requorum.survey import gather
-from requorum.survey.compared import outvoted
-from requorum.survey.evidence import Comparison, DbEvidence, Footing
 from requorum.verdict.decide import decide
 from tests.cli.process import wait_until
 from tests.damage import cases

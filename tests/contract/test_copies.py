@@ -4,9 +4,9 @@ import pytest
 
 from requorum.etcdfiles.faults import EtcdFileError
 from requorum.etcdfiles.mvcc import dbfile
-from requorum.hosts.shell import Shell
-from requorum.survey import disks as reading
-from requorum.survey.copies import Copies, Unreadable
+from requorum.hosts.shell.connection import Shell
+from requorum.survey.member.copies import Copies, Unreadable
+from requorum.survey.readers import data_dir as reading
 
 from .test_hosts import _open
 

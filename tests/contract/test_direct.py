@@ -9,9 +9,10 @@ from pathlib import Path
 import pytest
 
 from requorum.errors import RequorumError
-from requorum.hosts import direct, files, transfer
+from requorum.hosts import transfer
 from requorum.hosts.connection import Here
-from requorum.hosts.direct import PeerTls
+from requorum.hosts.system import files, peer_transfer
+from requorum.hosts.system.peer_transfer import PeerTls
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
 HOST = "127.0.0.1"
@@ -68,10 +69,10 @@ def source(tmp_path: Path) -> Path:
 
 def test_it_arrives(pki: Path, source: Path, tmp_path: Path) -> None:
     """Both takers get the same bytes, and each is told their sha256; nobody listens afterwards."""
-    token = secrets.token_bytes(direct.TOKEN_BYTES)
-    port = direct.offer(str(source), HOST, 0, tls(pki, "m1"), token, 2)
+    token = secrets.token_bytes(peer_transfer.TOKEN_BYTES)
+    port = peer_transfer.offer(str(source), HOST, 0, tls(pki, "m1"), token, 2)
     for name in ("a", "b"):
-        found = direct.take(HOST, port, tls(pki, "m2"), token, tmp_path / name, source.stat().st_size)
+        found = peer_transfer.take(HOST, port, tls(pki, "m2"), token, tmp_path / name, source.stat().st_size)
         assert found == files.sha256_of(source) == files.sha256_of(tmp_path / name)
         assert (tmp_path / name).stat().st_mode & 0o777 == 0o600
     with pytest.raises(OSError):
@@ -80,19 +81,19 @@ def test_it_arrives(pki: Path, source: Path, tmp_path: Path) -> None:
 
 def test_over_ipv6(pki: Path, source: Path, tmp_path: Path) -> None:
     """Members may know each other by such addresses alone."""
-    token = secrets.token_bytes(direct.TOKEN_BYTES)
-    port = direct.offer(str(source), "::1", 0, tls(pki, "six"), token, 1)
+    token = secrets.token_bytes(peer_transfer.TOKEN_BYTES)
+    port = peer_transfer.offer(str(source), "::1", 0, tls(pki, "six"), token, 1)
     size = source.stat().st_size
-    assert direct.take("::1", port, tls(pki, "m2"), token, tmp_path / "a", size) == files.sha256_of(source)
+    assert peer_transfer.take("::1", port, tls(pki, "m2"), token, tmp_path / "a", size) == files.sha256_of(source)
 
 
 def test_what_broke_off_is_gone_on_with(pki: Path, source: Path, tmp_path: Path) -> None:
     """Bytes that are there are not sent again; the sha256 is of the whole."""
     part = tmp_path / "part"
     part.write_bytes(source.read_bytes()[:1_000_001])
-    token = secrets.token_bytes(direct.TOKEN_BYTES)
-    port = direct.offer(str(source), HOST, 0, tls(pki, "m1"), token, 1)
-    assert direct.take(HOST, port, tls(pki, "m2"), token, part, source.stat().st_size) == files.sha256_of(source)
+    token = secrets.token_bytes(peer_transfer.TOKEN_BYTES)
+    port = peer_transfer.offer(str(source), HOST, 0, tls(pki, "m1"), token, 1)
+    assert peer_transfer.take(HOST, port, tls(pki, "m2"), token, part, source.stat().st_size) == files.sha256_of(source)
     assert part.read_bytes() == source.read_bytes()
 
 
@@ -101,26 +102,26 @@ def test_what_broke_off_is_gone_on_with(pki: Path, source: Path, tmp_path: Path)
 )
 def test_nobody_else_gets_it(pki: Path, source: Path, tmp_path: Path, why: str) -> None:
     """Without the token, without a certificate of the members' authority, from somebody else: not a byte."""
-    token = secrets.token_bytes(direct.TOKEN_BYTES)
+    token = secrets.token_bytes(peer_transfer.TOKEN_BYTES)
     sender = tls(pki, "elsewhere" if why == "another host's address" else "m1")
     taker = tls(pki, "stranger") if why == "a stranger's certificate" else tls(pki, "m2")
     taker = tls(pki, "stranger", "theirs") if why == "a stranger's authority" else taker
-    shown = secrets.token_bytes(direct.TOKEN_BYTES) if why == "a wrong token" else token
-    port = direct.offer(str(source), HOST, 0, sender, token, 1)
+    shown = secrets.token_bytes(peer_transfer.TOKEN_BYTES) if why == "a wrong token" else token
+    port = peer_transfer.offer(str(source), HOST, 0, sender, token, 1)
     try:
         with pytest.raises(RequorumError):
-            direct.take(HOST, port, taker, shown, tmp_path / "part", source.stat().st_size)
+            peer_transfer.take(HOST, port, taker, shown, tmp_path / "part", source.stat().st_size)
         assert (tmp_path / "part").stat().st_size == 0
     finally:
-        direct.withdraw(port)
+        peer_transfer.withdraw(port)
 
 
 def test_withdrawn_at_once(pki: Path, source: Path) -> None:
     """The port is the member's own: it is free as soon as the offer is withdrawn, and no thread is left."""
     before = threading.active_count()
-    token = secrets.token_bytes(direct.TOKEN_BYTES)
-    port = direct.offer(str(source), HOST, 0, tls(pki, "m1"), token, 2)
-    direct.withdraw(port)
+    token = secrets.token_bytes(peer_transfer.TOKEN_BYTES)
+    port = peer_transfer.offer(str(source), HOST, 0, tls(pki, "m1"), token, 2)
+    peer_transfer.withdraw(port)
     with socket.create_server((HOST, port)):
         pass
     for thread in threading.enumerate()[before:]:

@@ -14,15 +14,15 @@ from requorum.etcd import binaries
 from requorum.etcdfiles.mvcc import dbfile
 from requorum.etcdfiles.replay import requests, simulate
 from requorum.etcdfiles.wal import waldir
+from requorum.evidence.model import DbEvidence, LogEvidence, MemberEvidence, Survey, Tail
 from requorum.hosts.connection import Here
 from requorum.rehearsal import cluster
 from requorum.rehearsal.gateway import Gateway, b64
-from requorum.survey import disks as reading
 from requorum.survey import gather
-from requorum.survey.evidence import DbEvidence, LogEvidence, MemberEvidence, Survey, Tail
+from requorum.survey.readers import data_dir as reading
 from requorum.verdict.decide import decide
-from requorum.verdict.startasis import why_not
-from requorum.workbench import bench
+from requorum.verdict.recovery.start_as_is import why_not
+from requorum.workbench import build
 
 
 def raise_index(data_dir: Path, by: int) -> None:
@@ -76,14 +76,14 @@ def test_the_replay_begins_where_the_data_ends(disks: Path, etcd_dir: Path, tmp_
     assert indexes[0] - 8 < after.db.applied_index < indexes[0], "what lies between wrote nothing"
     assert after.tail.revision == before.tail.revision
     assert "etcd#13766" in why_not(after)
-    recipe = bench.Recipe(
+    recipe = build.Recipe(
         db=after.db.path,
-        parts=(bench.Part(wal_dir=after.log.wal_dir, first=after.tail.from_index + 1, last=after.tail.to_index),),
+        parts=(build.Part(wal_dir=after.log.wal_dir, first=after.tail.from_index + 1, last=after.tail.to_index),),
         revision=after.tail.revision,
         exact=not after.tail.doubts,
         saved_snapshot=False,
     )
-    built = bench.build(recipe, tmp_path / "out.db", tmp_path / "bench", binaries.find([etcd_dir]))
+    built = build.build(recipe, tmp_path / "out.db", tmp_path / "bench", binaries.find([etcd_dir]))
     assert built.revision == before.tail.revision
 
 

@@ -12,15 +12,15 @@ from requorum.etcd import binaries
 from requorum.etcdfiles import messages
 from requorum.etcdfiles.bolt import bbolt
 from requorum.etcdfiles.mvcc import dbfile
-from requorum.etcdfiles.replay import footing
+from requorum.etcdfiles.replay import alignment
 from requorum.etcdfiles.wal import chain, waldir
-from requorum.hosts import programs
+from requorum.evidence.model import DbEvidence, Footing, MemberEvidence, Survey, Tail
 from requorum.hosts.connection import Here
+from requorum.hosts.system import commands
 from requorum.rehearsal import cluster
 from requorum.rehearsal.gateway import Gateway, b64
 from requorum.survey import gather
-from requorum.survey.evidence import DbEvidence, Footing, MemberEvidence, Survey, Tail
-from requorum.verdict import values
+from requorum.verdict import model
 from requorum.verdict.decide import decide
 
 BITS = (*range(24), 31, 32, 40, 47, 55, 63)
@@ -82,8 +82,8 @@ def test_every_bit_of_the_index(disks: Path) -> None:
         moved = isinstance(db.footing, Footing) and db.footing.kind == "moved"
         refuted += moved
         verdict = decide(survey([flipped, *others]))
-        if verdict.kind != values.START_AS_IS:  # etcd left another one without some of its data (adr 5)
-            assert verdict.kind == values.REBUILD
+        if verdict.kind != model.START_AS_IS:  # etcd left another one without some of its data (adr 5)
+            assert verdict.kind == model.REBUILD
             assert verdict.sources[0].loss.proven_none
         elif moved:
             assert verdict.start is not None
@@ -96,7 +96,7 @@ def test_every_bit_of_the_index(disks: Path) -> None:
 @pytest.mark.parametrize("bit", [20, 24, 47])
 def test_an_index_beyond_more_than_is_looked_at(disks: Path, monkeypatch: pytest.MonkeyPatch, bit: int) -> None:
     """All records that are looked at might have come behind the log's end, by that index: they are found in it all the same."""
-    monkeypatch.setattr(footing, "DEEPEST", 64)  # of these few hundred revisions, as 4096 of thousands
+    monkeypatch.setattr(alignment, "DEEPEST", 64)  # of these few hundred revisions, as 4096 of thousands
     before = member(disks, "m1")
     assert isinstance(before.tail, Tail)
     true = db_of(before).applied_index
@@ -122,7 +122,7 @@ def test_a_restored_db_beside_the_old_log(disks: Path, etcd_dir: Path, tmp_path:
         other.write_bytes(source.read_bytes().replace(begin, bytes(one ^ 1 for one in begin)))
         source = other
     restored = tmp_path / "restored"
-    programs.run(
+    commands.run(
         [
             etcd_binaries.etcdutl,
             "snapshot",

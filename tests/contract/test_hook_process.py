@@ -5,9 +5,9 @@ from pathlib import Path
 
 import pytest
 
-from requorum.hosts import hookprocess
+from requorum.hosts import hook_process
 from requorum.hosts.connection import Here
-from requorum.hosts.hookprocess import Ended
+from requorum.hosts.hook_process import Ended
 from tests.cli.process import wait_until
 from tests.unit.stand_in_host import StandInHost
 
@@ -21,8 +21,8 @@ def run(request, tmp_path):
 
     def call(argv, seconds=60, interrupted=lambda: False):
         if request.param == "local":
-            return hookprocess.run_here(argv, env, str(tmp_path), seconds, interrupted)
-        return hookprocess.run_on(host, argv, env, seconds, interrupted)
+            return hook_process.run_here(argv, env, str(tmp_path), seconds, interrupted)
+        return hook_process.run_on(host, argv, env, seconds, interrupted)
 
     host = StandInHost(tmp_path / "host").shell if request.param == "shell" else Here()
     return call
@@ -44,7 +44,7 @@ def test_arguments_environment_output_and_status(run):
 def test_only_the_end_of_the_output_is_kept(run):
     ended = run(["sh", "-c", "yes | head -c 3000000; echo end"])
     assert (ended.status, ended.output[-4:]) == (0, "end\n")
-    assert len(ended.output) <= hookprocess.MAX_OUTPUT
+    assert len(ended.output) <= hook_process.MAX_OUTPUT
 
 
 def test_a_timeout_ends_the_whole_process_group(run, tmp_path):

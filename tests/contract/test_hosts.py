@@ -12,20 +12,22 @@ from pathlib import Path
 import pytest
 
 from requorum.etcd import binaries
-from requorum.hosts import files, linefile, net, openssh, processes, programs, transfer, trees
+from requorum.hosts import transfer
 from requorum.hosts.connection import Connection, Here
-from requorum.hosts.openssh import Opener
-from requorum.hosts.rootshells import RootShells
-from requorum.hosts.shell import Shell
+from requorum.hosts.shell.connection import Shell
+from requorum.hosts.shell.root_shells import RootShells
+from requorum.hosts.ssh import client
+from requorum.hosts.ssh.client import Opener
+from requorum.hosts.system import append_only, commands, files, mounts, net, processes
 
 pytestmark = pytest.mark.timeout(180)
 SCANS_PROC = pytest.mark.parametrize("host", ["python", pytest.param("shell", marks=pytest.mark.slow)], indirect=True)
 """The shell fallback starts programs for each process on the machine."""
 
 
-def _open(script: str, words: Sequence[str]) -> openssh.Session:
+def _open(script: str, words: Sequence[str]) -> client.Session:
     """A script as it is started on a host, but here."""
-    return openssh.Session(["sh", "-c"], openssh.as_root(script, words, password=False), "")
+    return client.Session(["sh", "-c"], client.as_root(script, words, password=False), "")
 
 
 @pytest.fixture(params=["python", "shell"])
@@ -216,9 +218,9 @@ def small_disk(tmp_path: Path) -> Iterator[Path]:
 
 def test_journal(host: Connection, folder: Path) -> None:
     """Lines are added only where the folder is there."""
-    assert host.call(linefile.append_if_there, folder / "journal", b"one\n") is True
-    assert host.call(linefile.append_if_there, folder / "journal", b"two\n") is True
-    assert host.call(linefile.append_if_there, folder / "none" / "journal", b"three\n") is False
+    assert host.call(append_only.append_if_there, folder / "journal", b"one\n") is True
+    assert host.call(append_only.append_if_there, folder / "journal", b"two\n") is True
+    assert host.call(append_only.append_if_there, folder / "none" / "journal", b"three\n") is False
     assert (folder / "journal").read_bytes() == b"one\ntwo\n"
 
 
@@ -227,7 +229,7 @@ def test_a_torn_line_gives_way(host: Connection, folder: Path, torn: bytes) -> N
     """What a power cut left half written is cut off before the next line; whole lines stay."""
     for before in (b"", b"one\n"):
         (folder / "journal").write_bytes(before + torn)
-        assert host.call(linefile.append_if_there, folder / "journal", b"two\n") is True
+        assert host.call(append_only.append_if_there, folder / "journal", b"two\n") is True
         assert (folder / "journal").read_bytes() == before + b"two\n"
 
 
@@ -246,15 +248,15 @@ def test_a_line_is_whole_or_is_not_there(host: Connection, folder: Path, small_d
     """On a disk that fills, each line is written whole or not at all, and that is said; what was reserved is nobody else's."""
     journal, line = small_disk / "journal", b"x" * 999 + b"\n"
     journal.write_bytes(b"")
-    host.call(linefile.reserve, journal, 16 << 10)
+    host.call(append_only.reserve, journal, 16 << 10)
     assert journal.stat().st_size == 0
     with (small_disk / "filler").open("wb", buffering=0) as filler:
         assert _as_often_as_it_goes(lambda: filler.write(b"z" * 4096)) > 10
-    written = _as_often_as_it_goes(lambda: host.call(linefile.append_if_there, journal, line))
+    written = _as_often_as_it_goes(lambda: host.call(append_only.append_if_there, journal, line))
     assert written >= 16
     assert journal.read_bytes() == line * written
     with pytest.raises(OSError):
-        host.call(linefile.reserve, journal, 1 << 20)
+        host.call(append_only.reserve, journal, 1 << 20)
 
 
 @pytest.mark.root
@@ -264,7 +266,7 @@ def test_owners(host: Connection, folder: Path) -> None:
     os.chown(folder / "old", 1, 1)
     (folder / "new" / "member").mkdir(parents=True)
     (folder / "new" / "member" / "db").write_bytes(b"")
-    host.call(trees.own_tree_like, folder / "new", folder / "old")
+    host.call(mounts.own_tree_like, folder / "new", folder / "old")
     assert {path.stat().st_uid for path in (folder / "new").rglob("*")} == {1}
     for bits, may in ((0o700, True), (0o500, False), (0o077, False)):
         (folder / "old").chmod(bits)
@@ -281,26 +283,26 @@ def test_room(host: Connection, folder: Path) -> None:
     """Free bytes, for a folder that is still to be made too."""
     free = host.call(files.free_bytes, folder / "none" / "deeper")
     assert abs(free - files.free_bytes(folder)) < 1 << 30
-    host.call(trees.sync_tree, folder)
+    host.call(mounts.sync_tree, folder)
 
 
 def test_programs(host: Connection, folder: Path) -> None:
     """A program's output, an environment of its own, and its ways of failing, each told apart."""
     done = host.call(
-        programs.run, ["/bin/sh", "-c", 'echo "$A $HOME"; pwd'], seconds=5, env={"A": "a b"}, cwd=str(folder)
+        commands.run, ["/bin/sh", "-c", 'echo "$A $HOME"; pwd'], seconds=5, env={"A": "a b"}, cwd=str(folder)
     )
     assert done.out == f"a b \n{folder}\n"
-    with pytest.raises(programs.ExitedNonZero) as ended:
-        host.call(programs.run, ["/bin/sh", "-c", "echo why >&2; exit 3"], seconds=5)
+    with pytest.raises(commands.ExitedNonZero) as ended:
+        host.call(commands.run, ["/bin/sh", "-c", "echo why >&2; exit 3"], seconds=5)
     assert ended.value.detail == "why"
-    with pytest.raises(programs.TimedOut):
-        host.call(programs.run, ["/bin/sleep", "30"], seconds=0.3)
-    with pytest.raises(programs.NotFound):
-        host.call(programs.run, ["/none/such"], seconds=5)
+    with pytest.raises(commands.TimedOut):
+        host.call(commands.run, ["/bin/sleep", "30"], seconds=0.3)
+    with pytest.raises(commands.NotFound):
+        host.call(commands.run, ["/none/such"], seconds=5)
     (folder / "tool").write_text("#!/bin/sh\n")
-    assert host.call(programs.which, "tool", [folder]) is None
+    assert host.call(commands.which, "tool", [folder]) is None
     host.call(files.make_executable, folder / "tool")
-    assert host.call(programs.which, "tool", ["/none", folder]) == folder / "tool"
+    assert host.call(commands.which, "tool", ["/none", folder]) == folder / "tool"
 
 
 def test_tools(host: Connection, etcd_dir: Path) -> None:
@@ -395,8 +397,8 @@ def test_work_that_a_dropped_connection_left_behind(folder: Path) -> None:
     """Without an agent, too: whoever comes next waits for it, and not for its own."""
 
     def opener(tag: str) -> Opener:
-        def start(script: str, words: Sequence[str]) -> openssh.Session:
-            return openssh.Session(["sh", "-c"], openssh.as_root(script, words, password=False, tag=tag), "")
+        def start(script: str, words: Sequence[str]) -> client.Session:
+            return client.Session(["sh", "-c"], client.as_root(script, words, password=False, tag=tag), "")
 
         return start
 
@@ -420,8 +422,8 @@ def test_a_program_that_hangs_is_ended_with_its_children(host: Connection, folde
     """Those that began a session of their own, too, where there is a Python."""
     own = "setsid " if isinstance(host, Here) else ""
     script = f'{own}sleep 987 & echo $! > "$1"; wait'
-    with pytest.raises(programs.TimedOut):
-        host.call(programs.run, ["sh", "-c", script, "sh", folder / "pid"], seconds=1)
+    with pytest.raises(commands.TimedOut):
+        host.call(commands.run, ["sh", "-c", script, "sh", folder / "pid"], seconds=1)
     child = Path("/proc") / (folder / "pid").read_text().strip() / "cmdline"
     deadline = time.monotonic() + 20
     while child.exists() and child.read_bytes():

@@ -6,9 +6,9 @@ import sys
 import pytest
 
 from lab import python38
-from requorum.hosts import net
-from requorum.hosts.address import Address
 from requorum.hosts.connection import Connections
+from requorum.hosts.ssh.address import Address
+from requorum.hosts.system import net
 
 BROKEN = {
     "missing library": "echo 'error while loading shared libraries' >&2; exit 127",

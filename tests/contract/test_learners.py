@@ -11,7 +11,7 @@ from requorum.etcdfiles.mvcc import dbfile
 from requorum.etcdfiles.wal import waldir
 from requorum.rehearsal import cluster
 from requorum.rehearsal.gateway import Gateway, NoAnswer
-from requorum.survey.voters import voter_sets
+from requorum.survey.readers.conf_changes import voter_sets
 
 pytestmark = [pytest.mark.versions, pytest.mark.etcd]
 

@@ -8,9 +8,10 @@ from pathlib import Path
 import pytest
 
 from lab import rootfs
-from requorum.hosts import files, openssh
-from requorum.hosts.rootshells import RootShells
-from requorum.hosts.shell import Shell
+from requorum.hosts.shell.connection import Shell
+from requorum.hosts.shell.root_shells import RootShells
+from requorum.hosts.ssh import client
+from requorum.hosts.system import files
 
 SHELLS = {"bash": "bash", "dash": "dash", "fish": "fish", "tcsh": "tcsh", "zsh": "zsh"}
 """Login shells, and the Debian package that has each."""
@@ -34,8 +35,8 @@ def test_every_byte_arrives(tmp_path: Path, shell: str, noise: str) -> None:
     wrapper.write_text(f'#!/bin/sh\n{noise}\nexec {shell} -c "$1"\n')
     wrapper.chmod(0o755)
 
-    def opener(script: str, words: Sequence[str]) -> openssh.Session:
-        return openssh.Session([str(wrapper)], openssh.as_root(script, words, password=False), SECRET)
+    def opener(script: str, words: Sequence[str]) -> client.Session:
+        return client.Session([str(wrapper)], client.as_root(script, words, password=False), SECRET)
 
     host = Shell("here", opener)
     assert host.sh('printf %s "$1"; cat', ODD, data=b"\0\xff\n") == (
@@ -52,7 +53,7 @@ def test_every_byte_arrives(tmp_path: Path, shell: str, noise: str) -> None:
 
 def test_a_password_is_in_no_command_line() -> None:
     """It goes through a pipe: who lists the processes, here or there, does not see it."""
-    session = openssh.Session(["sh", "-c"], openssh.as_root("echo; cat; :", ["a-word"], password=True), SECRET)
+    session = client.Session(["sh", "-c"], client.as_root("echo; cat; :", ["a-word"], password=True), SECRET)
     try:
         assert session.stdout.readline()
         seen = b"".join(path.read_bytes() for path in Path("/proc").glob("[0-9]*/cmdline") if path.exists())

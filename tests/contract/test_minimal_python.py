@@ -14,11 +14,11 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from lab import python38
-from requorum.hosts import files, linefile, net, programs
 from requorum.hosts.substitutes import dataclasses as our_dataclasses
 from requorum.hosts.substitutes import json as our_json
 from requorum.hosts.substitutes import shlex as our_shlex
-from requorum.survey import disks
+from requorum.hosts.system import append_only, commands, files, net
+from requorum.survey.readers import data_dir
 
 from .test_agent import Agent, _sent
 
@@ -80,7 +80,7 @@ def test_a_disk_reads_the_same(tmp_path, disks, old):
 
 
 def read_with(call, folder):
-    return call(disks.read_member, str(folder / "m1/data"), str(folder / "m1/data/member/wal"), in_full=True)
+    return call(data_dir.read_member, str(folder / "m1/data"), str(folder / "m1/data/member/wal"), in_full=True)
 
 
 def test_files_and_programs_without_ctypes_and_shutil(agent, tmp_path):
@@ -88,16 +88,16 @@ def test_files_and_programs_without_ctypes_and_shutil(agent, tmp_path):
     (tree / "deep").mkdir(parents=True)
     outside.mkdir()
     (tree / "deep/link").symlink_to(outside)
-    agent.call(linefile.reserve, outside / "journal", 1 << 20)
+    agent.call(append_only.reserve, outside / "journal", 1 << 20)
     assert (outside / "journal").stat().st_size == 0
     assert (outside / "journal").stat().st_blocks * 512 >= 1 << 20
     with pytest.raises(FileExistsError):
         agent.call(files.rename_durably, tree, outside)
     agent.call(files.remove_made, tree)
     assert (tree.exists(), (outside / "journal").exists()) == (False, True)
-    assert "KILL" in agent.call(programs.run, ["setpriv", "--dump"], seconds=30).out, "it must die with the agent"
-    with pytest.raises(programs.NotFound):
-        agent.call(programs.run, [tmp_path / "missing"], seconds=30)
+    assert "KILL" in agent.call(commands.run, ["setpriv", "--dump"], seconds=30).out, "it must die with the agent"
+    with pytest.raises(commands.NotFound):
+        agent.call(commands.run, [tmp_path / "missing"], seconds=30)
 
 
 def test_http(agent):

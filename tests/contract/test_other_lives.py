@@ -13,14 +13,16 @@ from requorum.etcdfiles import messages, protowire
 from requorum.etcdfiles.mvcc import dbfile
 from requorum.etcdfiles.replay import v2keys
 from requorum.etcdfiles.wal import waldir, writing
+from requorum.evidence.model import DbEvidence, Footing, LogEvidence, MemberEvidence, Survey
 from requorum.hosts.connection import Here
 from requorum.rehearsal import cluster, damage
 from requorum.rehearsal.cluster import Member
 from requorum.rehearsal.gateway import Gateway, NoAnswer, b64
-from requorum.survey import around, comparing, gather, merging
-from requorum.survey.evidence import DbEvidence, Footing, LogEvidence, MemberEvidence, Survey
+from requorum.survey import gather
+from requorum.survey.compare import dbs, merge
+from requorum.survey.readers import leftovers
 from requorum.verdict.decide import decide
-from requorum.verdict.values import Verdict
+from requorum.verdict.model import Verdict
 from tests.unit.test_simulate import PUT, log, put
 
 from .rewritten import rewrite
@@ -63,13 +65,13 @@ def write(gateway: Gateway, *keys: str) -> None:
 def read(member: Member) -> MemberEvidence:
     """A member read in full, and its db held against its log."""
     one = gather.read_dir(Here(), str(member.data_dir), member.name, wal_dir="", in_full=True)
-    (held,) = comparing.with_provenance([one], (), lambda _: Here())
+    (held,) = dbs.with_provenance([one], (), lambda _: Here())
     return held
 
 
 def verdict_on(member: MemberEvidence) -> Verdict:
     """The verdict on it alone, with its log put together."""
-    merged = merging.merge([member], lambda _: Here(), in_full=True)
+    merged = merge.merge([member], lambda _: Here(), in_full=True)
     return decide(
         Survey(cluster="alone", at="2026-01-01T00:00:00+00:00", verified=True, members=(member,), merged=merged)
     )
@@ -179,7 +181,9 @@ def test_what_was_there_before_a_restore_is_found(alone: Callable[[Life], Member
     )
     own = read(member).log
     assert isinstance(own, LogEvidence)
-    (folder,) = around.look(str(member.data_dir), str(member.data_dir / "member/wal"), member_id=own.member_id).folders
+    (folder,) = leftovers.look(
+        str(member.data_dir), str(member.data_dir / "member/wal"), member_id=own.member_id
+    ).folders
     assert folder.path == str(elsewhere)
     assert folder.member_id not in (0, own.member_id)
 

@@ -7,16 +7,17 @@ from pathlib import Path
 import pytest
 
 from requorum.etcdfiles import datadir
-from requorum.hosts import trees
+from requorum.evidence.model import Place
 from requorum.hosts.connection import Connection, Here
-from requorum.hosts.shell import Shell
-from requorum.survey import places, without_python
-from requorum.survey.evidence import Place
+from requorum.hosts.shell.connection import Shell
+from requorum.hosts.system import mounts
+from requorum.survey.member import shell_fallback
+from requorum.survey.readers import disk_layout
 
 from .test_hosts import _open
 
 pytestmark = pytest.mark.timeout(180)
-without_python.register()
+shell_fallback.register()
 
 SEGMENT = "0000000000000000-0000000000000000"
 
@@ -48,7 +49,7 @@ def _mount(*words: str | Path) -> None:
 
 
 def _place(host: Connection, root: Path) -> Place:
-    place = host.call(places.read_place, datadir.layout_of(str(root / "data")))
+    place = host.call(disk_layout.read_place, datadir.layout_of(str(root / "data")))
     assert isinstance(place, Place)
     return place
 
@@ -183,6 +184,6 @@ UUID=5  none                swap  sw        0 0
 )
 def test_a_disk_that_was_not_mounted(path: str, mounted: str, wanted: str) -> None:
     """Where one should be, an empty folder is no lost disk."""
-    folder = places.Folder(path=path, volume=f"64769 {mounted}", root=False, linked=False)
-    obstacle = places.not_mounted([folder], trees.mount_points(FSTAB))
+    folder = disk_layout.Folder(path=path, volume=f"64769 {mounted}", root=False, linked=False)
+    obstacle = disk_layout.not_mounted([folder], mounts.mount_points(FSTAB))
     assert (obstacle.remedy.startswith(f"mount {wanted}, then") if obstacle else wanted == "") is True

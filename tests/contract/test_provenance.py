@@ -17,7 +17,7 @@ from requorum.etcdfiles.wal import chain, waldir
 from requorum.etcdfiles.wal.waldir import Log
 from requorum.rehearsal import cluster, damage
 from requorum.rehearsal.gateway import Gateway, b64
-from requorum.survey import disks as reading
+from requorum.survey.readers import data_dir as reading
 from tests.cli.process import wait_until
 
 PUT, TOMBSTONE = 17, 18

@@ -5,8 +5,8 @@ import subprocess
 import pytest
 
 from lab import python38
-from requorum.hosts import bundle
-from requorum.survey import around, disks
+from requorum.hosts.rpc import bundle
+from requorum.survey.readers import data_dir, leftovers
 
 from .test_agent import Agent
 
@@ -15,7 +15,7 @@ pytestmark = pytest.mark.slow
 IMPORT_ALL = """
 import importlib, sys, zipfile
 sys.path.insert(0, sys.argv[1])
-import requorum.hosts.old_python
+import requorum.hosts.rpc.py38_compat
 for name in zipfile.ZipFile(sys.argv[1]).namelist():
     if name.startswith("requorum/") and name.endswith(".py"):
         print(importlib.import_module(name[:-3].replace("/__init__", "").replace("/", ".")).__name__)
@@ -27,15 +27,15 @@ def test_every_module_imports(tmp_path):
     argv = [python38.fetched(), "-I", "-c", IMPORT_ALL, tmp_path / "bundle.zip"]
     done = subprocess.run(argv, capture_output=True, text=True, timeout=120, check=False)
     assert done.returncode == 0, done.stderr
-    assert "requorum.survey.served" in done.stdout.split()
+    assert "requorum.survey.readers.live_keys" in done.stdout.split()
 
 
-@pytest.mark.parametrize("read", [disks.read_member, around.look], ids=["data dir", "leftovers"])
+@pytest.mark.parametrize("read", [data_dir.read_member, leftovers.look], ids=["data dir", "leftovers"])
 def test_a_disk_reads_the_same_as_here(read, disks_with_a_copy, tmp_path):
     agent = Agent(tmp_path, python38.fetched())
     try:
         assert agent.hello["hello"][:2] == [3, 8]
-        options = {"in_full": True} if read is disks.read_member else {}
+        options = {"in_full": True} if read is data_dir.read_member else {}
         assert agent.call(read, *disks_with_a_copy, **options) == read(*disks_with_a_copy, **options)
     finally:
         agent.end()

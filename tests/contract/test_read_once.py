@@ -11,7 +11,7 @@ from requorum.etcdfiles.mvcc.content import content_of
 from requorum.etcdfiles.mvcc.records import KeysWanted
 from requorum.rehearsal import cluster, damage
 from requorum.rehearsal.gateway import Gateway, b64
-from requorum.survey import readings
+from requorum.survey.readers import cache
 
 
 def test_what_a_crash_loop_leaves_as_it_was(disks: Path, etcd_dir: Path, tmp_path: Path) -> None:
@@ -19,7 +19,7 @@ def test_what_a_crash_loop_leaves_as_it_was(disks: Path, etcd_dir: Path, tmp_pat
     data_dir = disks / "m1/data"
     damage.last_wal_flipped(data_dir, random.Random(1))
     db = data_dir / "member/snap/db"
-    before, first = db.stat(), readings.read(str(db))
+    before, first = db.stat(), cache.read(str(db))
     txid = dbfile.read_facts(str(db)).txid
     anywhere = "http://127.0.0.1:0"
     argv = [str(etcd_dir / "etcd"), f"--data-dir={data_dir}", "--name=m1", f"--initial-cluster=m1={anywhere}"]
@@ -32,7 +32,7 @@ def test_what_a_crash_loop_leaves_as_it_was(disks: Path, etcd_dir: Path, tmp_pat
         assert ended.returncode != 0
     assert db.stat().st_mtime_ns > before.st_mtime_ns
     assert dbfile.read_facts(str(db)).txid > txid
-    assert readings.read(str(db)) is first
+    assert cache.read(str(db)) is first
 
 
 def test_what_is_asked_later_is_read_at_once(disks: Path) -> None:
@@ -43,11 +43,11 @@ def test_what_is_asked_later_is_read_at_once(disks: Path) -> None:
         assert bucket is not None
         deleted = {decode_key_value(item.value).key: dbfile.parse_revision(item.key)[2] for item in bolt.items(bucket)}
     key = next(key for key, gone in deleted.items() if not gone)  # the load may have been cut off at a delete
-    readings.expect(db, KeysWanted({key}))
-    first = readings.read(db)
+    cache.expect(db, KeysWanted({key}))
+    first = cache.read(db)
     assert key in first.live
-    assert readings.read(db, KeysWanted({key})) is first
-    assert readings.read(db, KeysWanted({b"another"})) is not first
+    assert cache.read(db, KeysWanted({key})) is first
+    assert cache.read(db, KeysWanted({b"another"})) is not first
 
 
 def test_every_write_changes_what_a_db_holds(etcd_dir: Path, tmp_path: Path) -> None:
@@ -65,7 +65,7 @@ def test_every_write_changes_what_a_db_holds(etcd_dir: Path, tmp_path: Path) -> 
                 process.terminate()
                 process.wait(timeout=60)
             seen.append(content_of(db))
-            assert readings.read(db).revision == dbfile.read_facts(db).revision
+            assert cache.read(db).revision == dbfile.read_facts(db).revision
     finally:
         cluster.end_all_below(tmp_path)
     assert None not in seen

@@ -10,13 +10,14 @@ import anyio
 import pytest
 
 from requorum.etcd import binaries, client
-from requorum.etcdfiles.mvcc import dbfile, remnants
+from requorum.etcdfiles.mvcc import dbfile, surviving_keys
 from requorum.rehearsal import cluster
 from requorum.rehearsal.gateway import Gateway, b64
-from requorum.survey import gather, served
-from requorum.verdict import values
+from requorum.survey import gather
+from requorum.survey.readers import live_keys
+from requorum.verdict import model
 from requorum.verdict.decide import decide
-from requorum.verdict.values import Verdict
+from requorum.verdict.model import Verdict
 
 from .test_other_lives import Life, live
 
@@ -82,14 +83,16 @@ def test_what_is_left_of_an_earlier_time(lives: Callable[[Life], Path], seed: in
         facts = dbfile.read_facts(db_of(path))
         assert facts.revision < dbfile.read_facts(db_of(later)).compact_revision
         for revision in (facts.revision, facts.revision - rng.randrange(1, 60)):
-            matched = remnants.matched(db_of(path), revision, KEY, remnants.remnants_of(db_of(later), revision, KEY))
+            matched = surviving_keys.matched(
+                db_of(path), revision, KEY, surviving_keys.remnants_of(db_of(later), revision, KEY)
+            )
             assert (matched.missing, matched.kept >= 20, matched.one_history) == (0, True, True)
             assert 0 < matched.revision <= revision
         raw = Path(db_of(path)).read_bytes()
         assert b"once" in raw
         Path(db_of(path)).write_bytes(raw.replace(b"once", b"0nce"))
-        asked = remnants.remnants_of(db_of(later), facts.revision, KEY)
-        altered = remnants.matched(db_of(path), facts.revision, KEY, asked)
+        asked = surviving_keys.remnants_of(db_of(later), facts.revision, KEY)
+        altered = surviving_keys.matched(db_of(path), facts.revision, KEY, asked)
         assert altered.missing >= 30
         assert not altered.one_history
 
@@ -102,7 +105,7 @@ def test_what_a_member_serves_of_an_earlier_time(tmp_path: Path, etcd_dir: Path)
     told: dict[str, tuple[bytes, bool]] = {}
 
     def put(gateway: Gateway, name: str) -> None:
-        for first in range(0, 2 * served.PAGE + 50, 100):
+        for first in range(0, 2 * live_keys.PAGE + 50, 100):
             puts = [{"request_put": {"key": b64(f"{name}/{first + n}"), "value": b64(name)}} for n in range(100)]
             gateway.call("/v3/kv/txn", {"success": puts})
 
@@ -113,15 +116,15 @@ def test_what_a_member_serves_of_an_earlier_time(tmp_path: Path, etcd_dir: Path)
     def go_on(gateway: Gateway) -> None:
         put(gateway, "a")
         put(gateway, "b")
-        told["whole"] = served.remnants(tools, flags, revision, KEY)
+        told["whole"] = live_keys.remnants(tools, flags, revision, KEY)
         compact(gateway)
-        told["left"] = served.remnants(tools, flags, revision, KEY)
+        told["left"] = live_keys.remnants(tools, flags, revision, KEY)
 
     live(member, etcd_dir, go_on)
     for name, (asked, whole) in told.items():
-        found = remnants.matched(db_of(early), revision, KEY, asked, whole=whole)
+        found = surviving_keys.matched(db_of(early), revision, KEY, asked, whole=whole)
         assert (whole, found.kept, found.missing, found.one_history) == (name == "whole", found.live, 0, True)
-        assert found.live > 2 * served.PAGE
+        assert found.live > 2 * live_keys.PAGE
 
 
 def test_one_record_or_one_write(lives: Callable[[Life], Path]) -> None:
@@ -129,14 +132,14 @@ def test_one_record_or_one_write(lives: Callable[[Life], Path]) -> None:
     image = lives(lambda gateway: store(gateway, Random(4), 0))
     gone_on = lives(lambda gateway: store(gateway, Random(5), 0, kept=1, says=" more"))
     revision = dbfile.read_facts(db_of(gone_on)).revision
-    asked = remnants.remnants_of(db_of(image), revision, KEY)
-    found = remnants.matched(db_of(gone_on), revision, KEY, asked, whole=True)
+    asked = surviving_keys.remnants_of(db_of(image), revision, KEY)
+    found = surviving_keys.matched(db_of(gone_on), revision, KEY, asked, whole=True)
     assert (found.missing, found.alone, found.one_history) == (0, 1, False)
     raw = Path(db_of(gone_on)).read_bytes()
     assert b"once more" in raw
     Path(db_of(gone_on)).write_bytes(raw.replace(b"once more", b"once m0re"))
-    asked = remnants.remnants_of(db_of(lives(lambda _: None)), revision, KEY)
-    found = remnants.matched(db_of(gone_on), revision, KEY, asked, whole=True)
+    asked = surviving_keys.remnants_of(db_of(lives(lambda _: None)), revision, KEY)
+    found = surviving_keys.matched(db_of(gone_on), revision, KEY, asked, whole=True)
     assert (found.missing, found.alone, found.one_history) == (1, 1, True)
 
 
@@ -147,7 +150,7 @@ def test_a_backup_that_went_on_goes_before_the_disk(lives: Callable[[Life], Path
     later = lives(lambda gateway: store_and_compact(gateway, rng, 120))
     verdict = judged(early, Path(db_of(later)))
     best = verdict.sources[0]
-    assert best.kind == values.SNAPSHOT
+    assert best.kind == model.SNAPSHOT
     assert best.loss.known
     assert best.loss.unproven
     assert best.bump == 1_000_000_000
@@ -162,9 +165,9 @@ def test_a_backup_of_another_life(lives: Callable[[Life], Path], tmp_path: Path)
     shutil.rmtree(tmp_path / "one/m1/data")
     young = lives(lambda gateway: store(gateway, Random(3), 60, says="new"))
     verdict = judged(young, Path(db_of(old)))
-    assert (verdict.rule, verdict.kind) == ("H", values.UNDECIDED)
+    assert (verdict.rule, verdict.kind) == ("H", model.UNDECIDED)
     assert "another life" in verdict.summary
-    assert [source.loss.known for source in verdict.sources if source.kind == values.SNAPSHOT] == [False]
+    assert [source.loss.known for source in verdict.sources if source.kind == model.SNAPSHOT] == [False]
 
 
 def test_nothing_of_the_disks_time_is_left(lives: Callable[[Life], Path]) -> None:
@@ -182,7 +185,7 @@ def test_nothing_of_the_disks_time_is_left(lives: Callable[[Life], Path]) -> Non
         compact(gateway)
 
     later = lives(busy_and_compact)
-    assert not remnants.remnants_of(db_of(later), dbfile.read_facts(db_of(early)).revision, KEY)
-    source = next(source for source in judged(early, Path(db_of(later))).sources if source.kind == values.SNAPSHOT)
+    assert not surviving_keys.remnants_of(db_of(later), dbfile.read_facts(db_of(early)).revision, KEY)
+    source = next(source for source in judged(early, Path(db_of(later))).sources if source.kind == model.SNAPSHOT)
     assert not source.loss.known
     assert "may be of another life" in source.loss.unproven

@@ -16,7 +16,7 @@ from requorum.etcdfiles.mvcc import dbfile, emptydb, restored, verify
 from requorum.etcdfiles.raft import snapfile
 from requorum.rehearsal import cluster
 from requorum.rehearsal.gateway import Gateway, b64
-from requorum.survey.disks import db_evidence
+from requorum.survey.readers.data_dir import db_evidence
 
 from .test_other_lives import live
 

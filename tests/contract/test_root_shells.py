@@ -8,11 +8,12 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from requorum.errors import RequorumError
-from requorum.hosts import answers, files, net, programs
-from requorum.hosts.address import Address
-from requorum.hosts.channel import Lost
 from requorum.hosts.connection import Connections
-from requorum.hosts.rootshells import Overran
+from requorum.hosts.rpc import validation
+from requorum.hosts.rpc.client import Lost
+from requorum.hosts.shell.root_shells import Overran
+from requorum.hosts.ssh.address import Address
+from requorum.hosts.system import commands, files, net
 from tests.cli.process import wait_until
 from tests.cli.slow_hosts import SlowHosts
 
@@ -49,7 +50,7 @@ def test_the_number_of_sudo_calls_does_not_grow_with_the_commands(hosts, host, t
         host.call(files.write_durably, tmp_path / "file", b"%d" % number)
         assert host.call(files.read_file, tmp_path / "file") == b"%d" % number
     assert hosts.sudo_calls == 2, "the connection's own session, and one shell"
-    assert host.call(programs.run, ["true"], seconds=60).err == ""
+    assert host.call(commands.run, ["true"], seconds=60).err == ""
     assert len(told) == 1
 
 
@@ -85,7 +86,7 @@ def test_a_script_does_not_affect_the_next(hosts, shell, script, expected):
 
 def test_files_are_streamed_through_the_same_shell(hosts, host, tmp_path, monkeypatch):
     """A stream has no size limit, and what is not read of it does not reach the next script."""
-    monkeypatch.setattr(answers, "MOST_BYTES", 1000)
+    monkeypatch.setattr(validation, "MOST_BYTES", 1000)
     data = os.urandom(3 << 20)
     (tmp_path / "file").write_bytes(data)
     for offset in (0, len(data) - 5, len(data)):
@@ -110,7 +111,7 @@ def test_a_long_script_does_not_hold_up_the_others(hosts, host, shell, tmp_path)
 
 
 def test_too_much_output_fails_only_that_script(shell, monkeypatch):
-    monkeypatch.setattr(answers, "MOST_BYTES", 1000)
+    monkeypatch.setattr(validation, "MOST_BYTES", 1000)
     assert len(shell.sh("head -c 1000 /dev/zero")[1]) == 1000
     for script in ("head -c 1001 /dev/zero", "yes"):
         with pytest.raises(RequorumError) as caught:
@@ -145,7 +146,7 @@ def test_a_script_that_overran_is_waited_for(host, shell, told, tmp_path):
 def test_only_a_connection_that_holds_the_same_path_is_waited_for(hosts, host, told, tmp_path):
     """The other process stands for a command on another cluster, and then for one on the same member."""
     script = (
-        "import sys; from requorum.hosts.address import Address; from requorum.hosts.connection import Connections\n"
+        "import sys; from requorum.hosts.ssh.address import Address; from requorum.hosts.connection import Connections\n"
         "with Connections({'node1': Address(host='node1')}) as hosts:\n"
         "    hosts['node1'].hold(sys.argv[1]); print(flush=True); sys.stdin.read()"
     )

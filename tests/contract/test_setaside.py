@@ -6,9 +6,10 @@ from pathlib import Path
 
 import pytest
 
-from requorum.hosts import openssh, setaside
 from requorum.hosts.connection import Connection, Here
-from requorum.hosts.shell import Shell
+from requorum.hosts.shell.connection import Shell
+from requorum.hosts.ssh import client
+from requorum.hosts.system import cleanup
 
 pytestmark = pytest.mark.timeout(180)
 
@@ -24,8 +25,8 @@ OTHERS = (
 )
 
 
-def _open(script: str, words: Sequence[str]) -> openssh.Session:
-    return openssh.Session(["sh", "-c"], openssh.as_root(script, words, password=False), "")
+def _open(script: str, words: Sequence[str]) -> client.Session:
+    return client.Session(["sh", "-c"], client.as_root(script, words, password=False), "")
 
 
 @pytest.fixture(params=["python", "shell"])
@@ -52,12 +53,12 @@ def _lay(folder: Path, names: Sequence[str], content: str = "x") -> None:
 
 def _remove(host: Connection, run: Path) -> tuple[str, ...]:
     data = run.parent.parent / "data"
-    return host.call(setaside.remove_run, run, data, data / "member" / "wal")
+    return host.call(cleanup.remove_run, run, data, data / "member" / "wal")
 
 
 def test_all_goes_that_etcd_and_the_run_made(host: Connection, run: Path) -> None:
     """With nothing else in it the folder is gone, whatever the run kept there; a second time changes nothing."""
-    for tree in setaside.TREES:
+    for tree in cleanup.TREES:
         _lay(run / tree, ETCDS)
     _lay(run / "old-wal", (f"{SEGMENT}.wal", "1.tmp"))
     _lay(run, ("plan.json", "journal.jsonl", "source.db", "bench/data/member/snap/db", "tools/etcd", ".made"))
@@ -67,7 +68,7 @@ def test_all_goes_that_etcd_and_the_run_made(host: Connection, run: Path) -> Non
     assert _remove(host, run) == ()
 
 
-@pytest.mark.parametrize("tree", setaside.TREES)
+@pytest.mark.parametrize("tree", cleanup.TREES)
 def test_what_others_made_stays_where_it_lies(host: Connection, run: Path, tree: str) -> None:
     """Each of those files is kept to the byte and named, none of etcd's is."""
     _lay(run / tree, (*ETCDS, *OTHERS))

@@ -9,7 +9,7 @@ import pytest
 
 from lab import etcds
 from requorum.deployments import flagnames, hazards
-from requorum.verdict.hazards import is_unknown_to
+from requorum.verdict.checks.settings import is_unknown_to
 
 pytestmark = [pytest.mark.versions, pytest.mark.etcd, pytest.mark.timeout(300)]
 NEWEST = {"3.4": "3.4.23", "3.5": "3.5.30", "3.6": "3.6.16", "3.7": "3.7.3"}

@@ -6,8 +6,8 @@ import shutil
 import pytest
 
 from requorum.hosts.connection import Here
-from requorum.hosts.shell import Shell
-from requorum.survey import disks as reader
+from requorum.hosts.shell.connection import Shell
+from requorum.survey.readers import data_dir as reader
 
 from .test_hosts import _open
 

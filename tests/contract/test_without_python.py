@@ -10,11 +10,12 @@ import pytest
 
 from requorum.deployments import hostfile
 from requorum.etcdfiles.wal import waldir
-from requorum.hosts import files
+from requorum.evidence.model import LogEvidence, MemberEvidence, Piece
 from requorum.hosts.connection import Connection, Here
-from requorum.hosts.shell import Shell
-from requorum.survey import forking, gather, merging
-from requorum.survey.evidence import LogEvidence, MemberEvidence, Piece
+from requorum.hosts.shell.connection import Shell
+from requorum.hosts.system import files
+from requorum.survey import gather
+from requorum.survey.compare import merge, wals
 
 from .rewritten import rewrite
 from .test_hosts import _open
@@ -45,13 +46,13 @@ def change(wal_dir: Path, index: int) -> None:
 def test_a_history_that_was_rewritten(disks: Path, bare: tuple[str, ...]) -> None:
     """The entry from which on one log holds something else is found, wherever there is a Python."""
     read, connections = members(disks, bare)
-    assert forking.forks(read, lambda member: connections[member.name]) == ()
+    assert wals.forks(read, lambda member: connections[member.name]) == ()
     (log,) = [member.log for member in read if member.name == "m2"]
     assert isinstance(log, LogEvidence)
     index = log.last_index - 40
     change(disks / "m2/data/member/wal", index)
     read, connections = members(disks, bare)
-    (fork,) = forking.forks(read, lambda member: connections[member.name])
+    (fork,) = wals.forks(read, lambda member: connections[member.name])
     assert (fork.index, fork.groups) == (index, (("m1", "m3"), ("m2",)))
 
 
@@ -70,9 +71,9 @@ def told(disks: Path, segment: Path, bare: tuple[str, ...]) -> tuple[object, ...
     (own,) = [member.log for member in read if member.name == "m2"]
     assert isinstance(own, LogEvidence)
     assert own.wal_dir == f"{segment}.broken"
-    assert forking.forks(read, lambda member: connections[member.name]) == ()
+    assert wals.forks(read, lambda member: connections[member.name]) == ()
     piece = Piece(member="m2", first=own.last_index - 5, last=own.last_index, why="")
-    entries = [*merging.fetch([piece], lambda name: (connections[name], own.wal_dir))]
+    entries = [*merge.fetch([piece], lambda name: (connections[name], own.wal_dir))]
     return own.runs, own.last_index, own.commit, own.refusals, entries
 
 

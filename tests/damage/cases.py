@@ -27,16 +27,16 @@ from requorum.etcd import binaries
 from requorum.etcd.binaries import Binaries
 from requorum.etcdfiles import datadir
 from requorum.etcdfiles.wal import waldir
+from requorum.evidence.model import Survey
 from requorum.rehearsal import audit, cluster, damage, events, wreck
 from requorum.rehearsal.cluster import Member
 from requorum.rehearsal.gateway import Gateway, NoAnswer
 from requorum.rehearsal.load import Load, Operation
 from requorum.survey import gather
-from requorum.survey.evidence import Survey
 from requorum.verdict.decide import decide
-from requorum.verdict.values import Source, Verdict
-from requorum.workbench import bench
-from requorum.workbench.bench import Part, Recipe
+from requorum.verdict.model import Source, Verdict
+from requorum.workbench import build
+from requorum.workbench.build import Part, Recipe
 from requorum.workbench.recipes import recipe_of
 from tests.cli.process import wait_until
 from tests.fixtures.killing import kill_with_lagging_dbs
@@ -470,7 +470,7 @@ def _rebuild(
 def _build(
     killed: Killed, recipe: Recipe, etcd_binaries: Binaries, work: Path
 ) -> tuple[tuple[Operation, ...], list[str]]:
-    built = bench.build(recipe, work / "built.db", work / "bench", etcd_binaries)
+    built = build.build(recipe, work / "built.db", work / "bench", etcd_binaries)
     (alone,) = cluster.lay_out(work / "restored", 1, killed.etcd_dir, "restored")
     with alone.config.open("a") as config:
         config.write("heartbeat-interval: 20\nelection-timeout: 200\n")

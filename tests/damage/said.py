@@ -51,8 +51,8 @@ def load_modules() -> None:
         getattr(operations, module)
     for module in (
         "requorum.cli.main",
-        "requorum.cli.progress",
-        "requorum.cli.render_run",
+        "requorum.cli.render.progress",
+        "requorum.cli.render.recovery",
         "asyncio",
         "anyio._backends._asyncio",
     ):

@@ -10,8 +10,8 @@ from lab import etcds
 from requorum.etcdfiles.mvcc import dbfile
 from requorum.etcdfiles.raft import snapfile
 from requorum.etcdfiles.wal import waldir
+from requorum.evidence.model import DbEvidence
 from requorum.rehearsal import damage
-from requorum.survey.evidence import DbEvidence
 from tests.damage import cases, offline
 from tests.fixtures import store
 

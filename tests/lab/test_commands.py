@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from lab.kubespray import SERVICES
-from requorum.hosts.units import FENCE, MARK, folder_of
+from requorum.hosts.system.systemd import FENCE, MARK, folder_of
 
 from .world import World, fails_to_start
 

@@ -13,10 +13,10 @@ import pytest
 from lab import containers, etcds, kubernetes
 from requorum.deployments import envfile, hostfile, kubeletconfig, manifest
 from requorum.deployments.container import envlist
-from requorum.deployments.systemd import unitfile, unitwords
+from requorum.deployments.systemd import exec_line, unitfile
 from requorum.errors import RequorumError
-from requorum.hosts import units
 from requorum.hosts.connection import Here
+from requorum.hosts.system import systemd
 from tests.fixtures import hostfiles
 
 pytestmark = pytest.mark.timeout(1800)
@@ -94,16 +94,16 @@ def compare_units(world, count):
         write(world, path, base.encode())
         write(world, f"{path}.d/my settings.conf", raw)
     printed = outputs(world, count, f"systemctl start generated$n && cat {WORK}/dumped")
-    shown = outputs(world, count, f"LC_ALL=C systemctl show -p {units._PROPERTIES} generated$n")
+    shown = outputs(world, count, f"LC_ALL=C systemctl show -p {systemd._PROPERTIES} generated$n")
     ours, theirs = [], []
     for number, (out, block) in enumerate(zip(printed, shown, strict=True)):
-        unit = units._unit(
+        unit = systemd._unit(
             f"generated{number}.service", block.replace("/etc/systemd", str(local(world, "/etc/systemd")))
         )
         variables = unitfile.without_unset(dict(unit.environment), unit.unset)
         own = unless_rejected(unitfile.command, unit, unitfile.lines_of(Here(), unit))
         ours.append(
-            own and ((unitwords.expanded(own.words, variables) if own.expands else list(own.words))[1:], variables)
+            own and ((exec_line.expanded(own.words, variables) if own.expands else list(own.words))[1:], variables)
         )
         words, _, pairs = out.partition("\1")
         theirs.append((words.split("\0")[:-1], generated_variables(pairs.split("\0"))) if out else None)

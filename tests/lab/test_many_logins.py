@@ -6,10 +6,11 @@ import threading
 from dataclasses import replace
 
 from requorum.errors import Unreachable
-from requorum.hosts import hostkeys, net, openssh
-from requorum.hosts.address import Address
 from requorum.hosts.connection import Connections
+from requorum.hosts.ssh import client, known_hosts
+from requorum.hosts.ssh.address import Address
 from requorum.hosts.sweep import sweep
+from requorum.hosts.system import net
 from requorum.operations.hosts import absent
 from requorum.rehearsal.cluster import free_ports
 
@@ -42,7 +43,7 @@ def test_a_sweep_reaches_every_host_and_leaves_nothing_open(host):
 def test_dropped_logins_and_key_fetches_are_retried(host):
     with host.sshd("127.0.0.1", ("MaxStartups=3",)):
         addresses = {f"w{number}": behind_bastion(host, f"-oHostKeyAlias=w{number}") for number in range(10)}
-        hostkeys.record(addresses, lambda _: True)
+        known_hosts.record(addresses, lambda _: True)
         with Connections(addresses) as connections:
             connections.begin(())
             assert absent(connections) == {}
@@ -57,7 +58,7 @@ def test_a_login_that_is_always_dropped_is_reported_as_dropped(host):
                     address = behind_bastion(host)
                     results = sweep({"proxied": address, "direct": replace(address, via=None)}, answers, "")
                     break
-    assert [type(error) for error in results.values()] == [openssh.Dropped] * 2
+    assert [type(error) for error in results.values()] == [client.Dropped] * 2
 
 
 def test_other_failures_are_not_taken_for_dropped_logins(host):
@@ -74,8 +75,8 @@ def test_other_failures_are_not_taken_for_dropped_logins(host):
         results = sweep(addresses, answers, "wrong")
         assert sweep({"w": good}, answers, "right") == {"w": True}
     assert [type(error) for error in results.values()] == [
-        openssh.NoAnswer,
-        openssh.CannotConnect,
+        client.NoAnswer,
+        client.CannotConnect,
         Unreachable,
         Unreachable,
     ]

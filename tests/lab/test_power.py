@@ -4,10 +4,10 @@ from collections.abc import Callable, Sequence
 
 import pytest
 
-from requorum.procedures.make import REBUILD
-from requorum.procedures.values import StepKind
-from requorum.run import kinds
-from requorum.run.steptype import nothing_to_undo
+from requorum.procedures.model import StepKind
+from requorum.procedures.recover import REBUILD
+from requorum.run.engine import registry
+from requorum.run.support.step_type import nothing_to_undo
 from tests.limits import patient
 
 from .world import Child, World, fails_to_start, frozen, thawed
@@ -19,7 +19,7 @@ PHASES = [kind for _, kind, _ in REBUILD if kind not in ("bring tools", "the ope
 """Of a rebuild: every one that has something to do here."""
 FENCED = PHASES[PHASES.index("look again") : PHASES.index("configure")]
 """Those in which nothing may start, whatever boots."""
-UNDONE = [kind for kind in reversed(PHASES) if kinds.TYPES[kind].undo is not nothing_to_undo]
+UNDONE = [kind for kind in reversed(PHASES) if registry.TYPES[kind].undo is not nothing_to_undo]
 """What a rollback takes back, in its order."""
 
 

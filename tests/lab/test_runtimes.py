@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from lab import images, podimages
-from requorum.hosts.images import PIN
+from requorum.hosts.system.image_pins import PIN
 
 from .conftest import KUBERNETES
 from .world import World, fails_to_start, frozen, thawed

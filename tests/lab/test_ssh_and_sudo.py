@@ -17,9 +17,10 @@ import pytest
 
 from lab import rootfs
 from requorum.errors import Unreachable
-from requorum.hosts import files, hostkeys, net, openssh
-from requorum.hosts.address import Address
 from requorum.hosts.connection import Connections
+from requorum.hosts.ssh import client, known_hosts
+from requorum.hosts.ssh.address import Address
+from requorum.hosts.system import files, net
 
 pytestmark = pytest.mark.timeout(900)
 
@@ -198,7 +199,7 @@ def test_through_a_bastion(host: Host) -> None:
         address = replace(bastion, ssh_args=(known, "-oHostKeyAlias=behind"), via=bastion)
         with (host.folder / "known").open("a") as file:
             file.write(f"behind {(host.folder / 'host.pub').read_text()}")
-        written = ("-o", f"ProxyCommand={openssh.through(bastion)}")  # as init writes it down
+        written = ("-o", f"ProxyCommand={client.through(bastion)}")  # as init writes it down
         ways = {"node1": address, "node2": replace(address, via=None, ssh_args=(*written, *address.ssh_args))}
         with Connections(ways) as connections:
             assert all(connections[name].call(net.clock) > 0 for name in ways)
@@ -216,17 +217,17 @@ def test_host_keys_that_nobody_has_recorded(host: Host) -> None:
         own = ("-oGlobalKnownHostsFile=/dev/null", f"-oUserKnownHostsFile={fresh}")
         one = Address(host="127.0.0.1", port=host.port, user="admin", key=str(host.folder / "id"), ssh_args=own)
         addresses = {"node1": one, "node2": replace(one, ssh_args=(*own, "-oHostKeyAlias=two"))}
-        hostkeys.record(addresses, partial(answer, yes=False))
+        known_hosts.record(addresses, partial(answer, yes=False))
         assert not fresh.exists()
         fresh.parent.mkdir()
         fresh.write_text("other ssh-ed25519 AAAA")  # with no line end
         with Connections(addresses) as connections, pytest.raises(Unreachable, match=r"(?i)host key verification"):
             connections["node1"].call(net.clock)
-        hostkeys.record(addresses, partial(answer, yes=True))
+        known_hosts.record(addresses, partial(answer, yes=True))
         (fingerprint,) = re.findall(r"SHA256:\S+", _run("ssh-keygen", "-l", "-f", host.folder / "host.pub"))
         assert [text.count(f"ED25519 {fingerprint}") for text in asked] == [2, 2]
         assert fresh.read_text().startswith("other ssh-ed25519 AAAA\n")
         with Connections(addresses) as connections:
             assert all(connections[name].call(net.clock) > 0 for name in addresses)
-        hostkeys.record(addresses, partial(answer, yes=True))
+        known_hosts.record(addresses, partial(answer, yes=True))
         assert len(asked) == 2, "what is known is not asked about"

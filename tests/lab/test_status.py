@@ -5,7 +5,7 @@ import shlex
 import pytest
 
 from lab import podimages
-from requorum.hosts.images import PIN
+from requorum.hosts.system.image_pins import PIN
 
 from .world import fails_to_start
 

@@ -32,8 +32,8 @@ READ = {
     "manifest": "from requorum.deployments import manifest, podvariables; "
     "manifest.read(raw(), 'x', podvariables.Node(name='n', ip=''))",
     "env": "from requorum.deployments import envfile; text = raw().decode(); envfile.parse(text); envfile.lines(text)",
-    "unit": "from requorum.deployments.systemd import unitfile, unitwords; "
-    "[unitwords.split(one.value, escapes=False) for one in unitfile.assignments(raw().decode(), 'x')]",
+    "unit": "from requorum.deployments.systemd import unitfile, exec_line; "
+    "[exec_line.split(one.value, escapes=False) for one in unitfile.assignments(raw().decode(), 'x')]",
     "inventory": "from pathlib import Path; from requorum.inventory import find; find.open_inventory(Path(sys.argv[1]))",
     "ansible.cfg": "from pathlib import Path; from requorum.inventory.ansible import settings; "
     "settings.load({'ANSIBLE_CONFIG': sys.argv[1]}, Path.cwd())",
@@ -44,7 +44,7 @@ from requorum.errors import RequorumError
 from requorum.etcdfiles.faults import EtcdFileError
 def raw():
     from pathlib import Path
-    from requorum.hosts import files
+    from requorum.hosts.system import files
     return files.read_file(Path(sys.argv[1]))
 while sys.argv[1:]:
     try:

@@ -11,7 +11,7 @@ from dataclasses import replace
 
 import pytest
 
-from requorum.verdict import values
+from requorum.verdict import model
 from requorum.verdict.decide import decide
 from requorum.verdict.rules import RULES
 
@@ -108,4 +108,4 @@ def test_a_plain_power_cut_is_never_doubted():
     lives = {seed: life for seed in range(300) if not (life := drawn(seed, plain=True)).learner}
     assert len(lives) > 100
     for seed, life in lives.items():
-        assert decide(survey_of(life)).kind == values.START_AS_IS, f"seed {seed}"
+        assert decide(survey_of(life)).kind == model.START_AS_IS, f"seed {seed}"

@@ -27,7 +27,7 @@ from requorum.etcdfiles.protowire import WireError
 from requorum.etcdfiles.raft import snapfile
 from requorum.etcdfiles.replay import requests, simulate
 from requorum.etcdfiles.wal import scan, waldir
-from requorum.survey import written
+from requorum.survey.readers import server_log
 from tests.fixtures import store
 from tests.limits import patient
 
@@ -325,7 +325,7 @@ etcds_lines = st.builds(
 @given(lines=st.lists(st.one_of(st.text(max_size=80), etcds_lines), max_size=8))
 def test_any_line_that_etcd_may_have_written(lines: list[str]) -> None:
     """What it says of itself is a number that fits, or nothing."""
-    told = written.told(lines, "x")
+    told = server_log.told(lines, "x")
     assert min(told.member_id, told.index, told.revision) >= 0
     assert max(told.member_id, told.index, told.revision) < 1 << 64, "it can be written as JSON"
 

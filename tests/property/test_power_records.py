@@ -7,10 +7,10 @@ from typing import Any
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from requorum.evidence.shutdown_record import Disk, PowerOff
 from requorum.procedures import startup
 from requorum.proof import trends
-from requorum.survey.poweroff_values import Disk, PowerOff
-from requorum.verdict import poweroff
+from requorum.verdict.cluster import shutdown_record
 from requorum.verdict.decide import decide
 from tests.unit import evidence
 
@@ -46,7 +46,7 @@ DISKS = st.builds(
 def test_a_certificate_starts_no_disk_that_holds_less(certificate: PowerOff) -> None:
     """Not after an interruption, either."""
     survey = evidence.survey(*(replace(evidence.sound(n), power_off=certificate, clock=1.0) for n in evidence.THREE))
-    survey = poweroff.vouched(survey)
+    survey = shutdown_record.vouched(survey)
     startup.wrong_clocks(survey)
     decision = startup.decide(survey, decide(survey), interrupted=True, forced=False)
     if any((disk := certificate.disk(one.name)) and (disk.term, disk.index) > (2, 100) for one in survey.members):

@@ -21,10 +21,9 @@ from hypothesis import strategies as st
 
 from requorum import legacy
 from requorum.errors import RequorumError
-from requorum.procedures.make import make_plan
-from requorum.procedures.values import Plan
-from requorum.survey import codec
-from requorum.survey.evidence import (
+from requorum.evidence import codec
+from requorum.evidence.merge_plan import Route, routes
+from requorum.evidence.model import (
     Checked,
     DbEvidence,
     Fault,
@@ -44,10 +43,11 @@ from requorum.survey.evidence import (
     Unknown,
     VoterSet,
 )
-from requorum.survey.merged import Route, routes
-from requorum.verdict import values
+from requorum.procedures.model import Plan
+from requorum.procedures.recover import make_plan
+from requorum.verdict import model
 from requorum.verdict.decide import decide
-from requorum.verdict.values import BARE_DB, OWN_LOG, Source, Verdict
+from requorum.verdict.model import BARE_DB, OWN_LOG, Source, Verdict
 from tests.limits import examples
 
 pytestmark = pytest.mark.timeout(600)
@@ -405,7 +405,7 @@ def test_the_model_is_raft(raft: Raft) -> None:
 def test_start_as_is_loses_nothing(wrecked: Wrecked) -> None:
     """Whoever may be elected among the members that are started as they are holds every acknowledged write."""
     verdict = decide(wrecked.survey)
-    if verdict.kind == values.START_AS_IS:
+    if verdict.kind == model.START_AS_IS:
         assert verdict.start is not None
         leaders = possible_leaders(wrecked, verdict.start.first)
         assert leaders
@@ -429,7 +429,7 @@ def test_whole_disks_are_started(wrecked: Wrecked) -> None:
     """A cluster whose disks are all whole is started as it is: no restore is invented."""
     assert all(isinstance(member.log, Unknown) for member in wrecked.survey.members) or (
         any(isinstance(member.log, Unknown) for member in wrecked.survey.members)
-        or decide(wrecked.survey).kind == values.START_AS_IS
+        or decide(wrecked.survey).kind == model.START_AS_IS
     )
 
 
@@ -471,11 +471,11 @@ def test_with_a_majority_of_whole_logs_nothing_is_lost(wrecked: Wrecked) -> None
     logs = [member.log for member in wrecked.survey.members if isinstance(member.log, LogEvidence)]
     if sum(not log.unreadable for log in logs) < wrecked.raft.majority:
         return
-    if verdict.kind == values.REBUILD:
+    if verdict.kind == model.REBUILD:
         assert verdict.source is not None
         assert wrecked.lost_by_source(verdict.source) == 0
     else:
-        assert verdict.kind == values.START_AS_IS
+        assert verdict.kind == model.START_AS_IS
 
 
 @many
@@ -541,9 +541,9 @@ def test_decide_is_total_and_pure(survey: Survey) -> None:
     verdict = decide(survey)
     assert verdict == decide(survey)
     assert verdict.summary
-    if verdict.kind == values.REBUILD:
+    if verdict.kind == model.REBUILD:
         assert verdict.source is not None
-    assert (verdict.start is not None) == (verdict.kind == values.START_AS_IS)
+    assert (verdict.start is not None) == (verdict.kind == model.START_AS_IS)
 
 
 @some
@@ -576,6 +576,6 @@ def test_verdicts_travel(survey: Survey) -> None:
 def test_plans_travel(wrecked: Wrecked) -> None:
     """A plan can be saved and read again."""
     verdict = decide(wrecked.survey)
-    if verdict.kind in (values.START_AS_IS, values.REBUILD):
+    if verdict.kind in (model.START_AS_IS, model.REBUILD):
         plan: Plan = make_plan(wrecked.survey, verdict, run="r", tools="/t")
         round_trip(plan)

@@ -19,8 +19,8 @@ from multiprocessing.context import ForkServerProcess
 from pathlib import Path
 from typing import Any
 
-from requorum.cli import commands, main
-from requorum.hosts import files
+from requorum.cli import main, registry
+from requorum.hosts.system import files
 from requorum.operations import MODULES
 
 COUNTED = ((os, ("fsync", "replace", "rename", "link", "truncate")), (files, ("rename",)))
@@ -97,7 +97,12 @@ def _begin(words: Sequence[str], folder: str, env: dict[str, str]) -> None:
 if __name__ == "__main__":
     run(sys.argv[1:])
 else:
-    for module in {module for group in commands.COMMANDS.values() for module, _ in group.values()}:
+    for module in {module for group in registry.COMMANDS.values() for module, _ in group.values()}:
         import_module(f"requorum.cli.{module}")
-    for module in ("cli.progress", "cli.render_run", "cli.following", *(f"operations.{name}" for name in MODULES)):
+    for module in (
+        "cli.render.progress",
+        "cli.render.recovery",
+        "cli.next_command",
+        *(f"operations.{name}" for name in MODULES),
+    ):
         import_module(f"requorum.{module}")

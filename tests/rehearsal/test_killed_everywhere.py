@@ -20,7 +20,7 @@ from typing import Any
 
 import pytest
 
-from requorum.deployments.process import acts as process
+from requorum.deployments.process import driver as process
 from requorum.deployments.process.values import ProcessDeployment
 from requorum.etcd import binaries, client
 from requorum.etcdfiles.wal import waldir

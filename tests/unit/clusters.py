@@ -4,10 +4,10 @@ from dataclasses import replace
 
 from requorum.deployments.config import Hazard
 from requorum.deployments.staticpod.values import ControlPod, StaticPodDeployment
+from requorum.evidence.model import Certificate, HostEvidence, Service, Unknown
+from requorum.evidence.shutdown_record import PowerOff
 from requorum.reasons import reasons_of
-from requorum.survey.evidence import Certificate, HostEvidence, Service, Unknown
-from requorum.survey.poweroff_values import PowerOff
-from requorum.verdict import poweroff
+from requorum.verdict.cluster import shutdown_record
 
 from .evidence import CLUSTER, IDLE, TOOLS, alive, db, log, member, peers, sound, survey
 
@@ -81,7 +81,7 @@ def record_of(*members, **fields):
         term=2,
         index=100,
         revision=100,
-        disks=tuple(map(poweroff.disk_of, members)),
+        disks=tuple(map(shutdown_record.disk_of, members)),
     )
     return replace(record, **fields)
 

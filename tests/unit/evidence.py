@@ -6,7 +6,7 @@ A member's db stands at one entry, its log goes on to another; holes and bad end
 from collections.abc import Sequence
 
 from requorum import legacy
-from requorum.survey.evidence import (
+from requorum.evidence.model import (
     Binaries,
     Checked,
     DbEvidence,

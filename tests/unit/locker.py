@@ -9,10 +9,10 @@ from collections.abc import Callable
 from pathlib import Path
 
 from requorum.errors import RequorumError
+from requorum.evidence import codec
 from requorum.hosts.connection import Here
-from requorum.procedures.values import PlanMember
-from requorum.run import lock
-from requorum.survey import codec
+from requorum.procedures.model import PlanMember
+from requorum.run.state import lock
 
 HERE = Here()
 

@@ -20,7 +20,7 @@ import dataclasses
 import shlex
 from dataclasses import dataclass
 
-from requorum.survey.evidence import (
+from requorum.evidence.model import (
     Comparison,
     DbEvidence,
     Footing,
@@ -32,7 +32,7 @@ from requorum.survey.evidence import (
     Unknown,
 )
 from requorum.verdict.decide import decide
-from requorum.verdict.values import Verdict
+from requorum.verdict.model import Verdict
 
 from .evidence import GONE, THREE, alive, db, log, member, peers, snapshot, survey, voters
 

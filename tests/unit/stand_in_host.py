@@ -4,8 +4,8 @@ import os
 import shlex
 from pathlib import Path
 
-from requorum.hosts import openssh
-from requorum.hosts.shell import Shell
+from requorum.hosts.shell.connection import Shell
+from requorum.hosts.ssh import client
 from tests.unprivileged import write_sudo
 
 
@@ -40,8 +40,8 @@ class StandInHost:
     def open(self, script, words):
         """Start one script."""
         script = script.replace("/proc/[0-9]*", " ".join(f"/proc/{pid}" for pid in self.pids))
-        command = openssh.as_root(script, [self._translate(word) for word in words], password=False)
-        return openssh.Session(["env", f"PATH={self.bin}:{os.environ['PATH']}", "sh", "-c"], command, "")
+        command = client.as_root(script, [self._translate(word) for word in words], password=False)
+        return client.Session(["env", f"PATH={self.bin}:{os.environ['PATH']}", "sh", "-c"], command, "")
 
     def _translate(self, word):
         if word.startswith("PATH="):

@@ -5,14 +5,14 @@ from dataclasses import replace
 import pytest
 
 from requorum.errors import NoSource, RequorumError, Unreachable
+from requorum.evidence.model import LiveEvidence, MemberEvidence, Peer, Survey, Unknown
 from requorum.procedures import ahead, gates
-from requorum.procedures.make import make_plan
+from requorum.procedures.recover import make_plan
 from requorum.procedures.replace import replace_plan
-from requorum.proof import advice, gathered
-from requorum.survey.evidence import LiveEvidence, MemberEvidence, Peer, Survey, Unknown
-from requorum.verdict import values
+from requorum.proof import advice, same_cluster
+from requorum.verdict import model
 from requorum.verdict.decide import decide
-from requorum.verdict.values import Verdict
+from requorum.verdict.model import Verdict
 
 from .evidence import GONE, alive, config, db, log, lost, member, peers, sound, survey, url
 from .refusals import refuses
@@ -124,7 +124,7 @@ def test_those_that_serve_differ() -> None:
     """Nobody is told to replace anything then."""
     those = survey(serving(1), serving(2), lost(3))
     verdict = decide(those)
-    assert verdict.kind == values.REPLACE_MEMBERS
+    assert verdict.kind == model.REPLACE_MEMBERS
     (usual,), (differing,) = (advice.about_quorum(those, verdict, fault) for fault in ("", "the members differ"))
     assert usual.code == differing.code == "member-not-serving"
     assert usual.text == f"{verdict.summary}; run: requorum member replace m3"
@@ -150,9 +150,9 @@ class TestOneCluster:
 
     def test_well(self) -> None:
         """Nothing is said; a learner that may not be asked for its list is no fault."""
-        gathered.one_cluster(self.those, [status(n) for n in (1, 2, 3)], [LISTED, LISTED, None])
-        assert gathered.elsewhere(self.those, [status(n) for n in (1, 2, 3)], [LISTED] * 3) == ()
-        assert gathered.absent([status(n) for n in (1, 2, 3)], [LISTED] * 3) == ()
+        same_cluster.one_cluster(self.those, [status(n) for n in (1, 2, 3)], [LISTED, LISTED, None])
+        assert same_cluster.elsewhere(self.those, [status(n) for n in (1, 2, 3)], [LISTED] * 3) == ()
+        assert same_cluster.absent([status(n) for n in (1, 2, 3)], [LISTED] * 3) == ()
 
     @pytest.mark.parametrize(
         ("answers", "lists", "told"),
@@ -169,16 +169,16 @@ class TestOneCluster:
     def test_not_one(self, answers: list[dict[str, object]], lists: list[tuple[Peer, ...]], told: str) -> None:
         """Each way of not being one cluster is told."""
         with pytest.raises(RequorumError, match=told):
-            gathered.one_cluster(self.those, answers, lists)
+            same_cluster.one_cluster(self.those, answers, lists)
 
     def test_another_address(self) -> None:
         """The command that tells the cluster is there to be typed; a slash at the end is no other address."""
         moved = tuple(replace(peer, peer_urls=(url(7),)) if peer.id == 3 else peer for peer in LISTED)
-        (reason,) = gathered.elsewhere(self.those, [status(n) for n in (1, 2, 3)], [moved] * 3)
+        (reason,) = same_cluster.elsewhere(self.those, [status(n) for n in (1, 2, 3)], [moved] * 3)
         assert reason.key == ("peer-url-changed", "m3")
         assert f"etcdctl member update 3 --peer-urls={url(3)}" in reason.text
         same = tuple(replace(peer, peer_urls=(f"{url(peer.id)}/",)) for peer in LISTED)
-        assert gathered.elsewhere(self.those, [status(n) for n in (1, 2, 3)], [same] * 3) == ()
+        assert same_cluster.elsewhere(self.those, [status(n) for n in (1, 2, 3)], [same] * 3) == ()
 
 
 class TestHowItEnds:
@@ -217,7 +217,7 @@ class TestHowItEnds:
         """The hint names what can be chosen, never to leave a disk out; what is chosen is planned, with a warning."""
         those = survey(sound(1), member(2, db(90), log(2, 100, cluster=0xBAD)))
         verdict: Verdict = decide(those)
-        assert verdict.kind == values.UNDECIDED
+        assert verdict.kind == model.UNDECIDED
         why = refused(those)
         chosen = verdict.sources[0].id
         assert f"--source ID (known: {chosen}" in why.hint

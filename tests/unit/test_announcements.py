@@ -4,11 +4,11 @@ from dataclasses import replace
 
 import pytest
 
-from requorum.cli import render_power
+from requorum.cli.render import power as render_power
 from requorum.etcd import versions
 from requorum.procedures import outage, shutdown
-from requorum.procedures.make import make_plan
-from requorum.procedures.values import PlanHost, Power
+from requorum.procedures.model import PlanHost, Power
+from requorum.procedures.recover import make_plan
 from requorum.verdict.decide import decide
 
 from .clusters import KUBELET, RUNNING, cluster, host, serving, stopped

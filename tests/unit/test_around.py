@@ -6,13 +6,15 @@ import pytest
 
 from requorum.errors import Refused
 from requorum.etcdfiles import ownfiles
+from requorum.evidence import codec
+from requorum.evidence.leftovers import Around, FoundFile, FoundFolder, FoundRun, HeldFile, Unread
+from requorum.evidence.model import Comparison, Fork, LogEvidence, MemberEvidence, Stand, Survey, Unknown
 from requorum.procedures.replace import replace_plan
-from requorum.survey import codec, oldpaths
-from requorum.survey.around_values import Around, FoundFile, FoundFolder, FoundRun, HeldFile, Unread
-from requorum.survey.evidence import Comparison, Fork, LogEvidence, MemberEvidence, Stand, Survey, Unknown
-from requorum.verdict import around, values
-from requorum.verdict.basis import start_loss
+from requorum.survey.readers import old_data_dirs
+from requorum.verdict import model
+from requorum.verdict.checks import leftovers
 from requorum.verdict.decide import decide
+from requorum.verdict.loss.quorum_proof import start_loss
 
 from . import evidence
 
@@ -30,7 +32,7 @@ def with_around(number: int = 1, *, gone: bool = False, **found: object) -> Memb
 
 def said(*members: MemberEvidence, level: str = "") -> list[str]:
     """The findings on a survey of some members, of a level."""
-    return [finding.text for finding in around.findings(evidence.survey(*members)) if level in ("", finding.level)]
+    return [finding.text for finding in leftovers.findings(evidence.survey(*members)) if level in ("", finding.level)]
 
 
 def test_nothing_around() -> None:
@@ -85,12 +87,12 @@ def test_what_is_said_where_there_is_no_source() -> None:
     """Never that there is nothing, while a run has set the data aside or something was not read."""
     none = [evidence.lost(number) for number in (2, 3)]
 
-    def summary(first: MemberEvidence, kind: str = values.UNDECIDED) -> str:
+    def summary(first: MemberEvidence, kind: str = model.UNDECIDED) -> str:
         verdict = decide(evidence.survey(first, *none))
         assert verdict.kind == kind
         return verdict.summary
 
-    assert summary(with_around(gone=True), values.NOTHING) == around.NOTHING
+    assert summary(with_around(gone=True), model.NOTHING) == leftovers.NOTHING
     assert "requorum resume R-1" in summary(with_around(gone=True, runs=(HALF,)))
     assert "not all could be read" in summary(with_around(gone=True, unread=(Unread(path="/x", why="denied"),)))
     silent = replace(
@@ -144,8 +146,8 @@ def test_it_survives_being_saved() -> None:
 
 def test_a_rebuild_that_drops_v2_keys_wants_a_word() -> None:
     """Refused with a hint, and only where there are such keys."""
-    assert around.v2_refusal(evidence.survey(with_around())) == ("", "")
-    why, hint = around.v2_refusal(evidence.survey(with_around(v2_keys=5, v2_some=("/a", "/b"))))
+    assert leftovers.v2_refusal(evidence.survey(with_around())) == ("", "")
+    why, hint = leftovers.v2_refusal(evidence.survey(with_around(v2_keys=5, v2_some=("/a", "/b"))))
     assert "5 keys of the v2 API (/a, /b, …)" in why
     assert "--source ID" in hint
 
@@ -169,7 +171,7 @@ def test_paths_in_configurations(tmp_path: object, text: str, path: str) -> None
 
     folder = Path(str(tmp_path))
     (folder / "etcd.env.2024~").write_text(text)
-    paths = oldpaths.named([str(folder / "etcd.env")], units=False)
+    paths = old_data_dirs.named([str(folder / "etcd.env")], units=False)
     assert paths == ({path: str(folder / "etcd.env.2024~")} if path else {})
 
 
@@ -236,7 +238,7 @@ def test_all_data_was_moved_away() -> None:
     assert (verdict.rule, verdict.sources[0].id) == ("H", saved.name)
     assert "m1's in /srv/x. Put it back" in verdict.summary
     members[0] = with_around(1, gone=True, folders=(replace(beside, consistent_index=167),))
-    assert decide(evidence.survey(*members, snapshots=[saved])).kind == values.REBUILD
+    assert decide(evidence.survey(*members, snapshots=[saved])).kind == model.REBUILD
 
 
 def test_a_folder_beside_a_member_that_was_booted_anew() -> None:

@@ -4,10 +4,10 @@ import dataclasses
 
 import pytest
 
-from requorum.survey.evidence import Comparison, Fork, LogEvidence, MergedLog, Piece, Run, Stand, Survey, Tail, Unknown
-from requorum.verdict.audit import audit_source, audit_start, missed
+from requorum.evidence.model import Comparison, Fork, LogEvidence, MergedLog, Piece, Run, Stand, Survey, Tail, Unknown
 from requorum.verdict.decide import decide
-from requorum.verdict.values import Loss, Source, StartAsIs
+from requorum.verdict.loss.cross_check import audit_source, audit_start, missed
+from requorum.verdict.model import Loss, Source, StartAsIs
 
 from .evidence import CLUSTER, db, log, lost, member, snapshot, sound, survey, voters
 

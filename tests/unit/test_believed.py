@@ -4,7 +4,7 @@ from typing import Any
 
 import pytest
 
-from requorum.run.believed import believed
+from requorum.run.state.journal_merge import believed
 
 
 def line(event: str, step: str = "", member: str = "", at: str = "1", **more: Any) -> dict[str, Any]:

@@ -4,8 +4,8 @@ from dataclasses import replace
 
 import pytest
 
-from requorum.verdict.brief import ago, brief
 from requorum.verdict.decide import decide
+from requorum.verdict.explain.summary import ago, brief
 from requorum.verdict.rules import why_of
 
 from .evidence import THREE, alive, db, log, lost, member, sound, survey

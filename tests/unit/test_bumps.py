@@ -4,13 +4,13 @@ from dataclasses import replace
 
 import pytest
 
-from requorum.survey import bumps
-from requorum.survey.around_values import Around, FoundRun
-from requorum.survey.compared import held_alone
-from requorum.survey.evidence import Comparison, Stand
-from requorum.verdict.audit import audit_source
+from requorum.evidence import revision_bumps
+from requorum.evidence.leftovers import Around, FoundRun
+from requorum.evidence.majority import held_alone
+from requorum.evidence.model import Comparison, Stand
 from requorum.verdict.decide import decide
-from requorum.verdict.words import loss_text
+from requorum.verdict.explain.text import loss_text
+from requorum.verdict.loss.cross_check import audit_source
 
 from .evidence import CLUSTER, THREE, db, log, member, snapshot, survey
 
@@ -49,11 +49,11 @@ def alone(disk, shared):
     [(40, 45, 5), (40, BUMP + 67, 27), (60, BUMP + 67, 17), (50, BUMP + 50, 1), (BUMP + 60, BUMP + 67, 7), (45, 40, 0)],
 )
 def test_only_skipped_revisions_are_left_out(low, high, writes):
-    assert bumps.writes_between(low, high, [RUN]) == writes
+    assert revision_bumps.writes_between(low, high, [RUN]) == writes
 
 
 def test_records_that_disagree_give_the_higher_count():
-    assert bumps.writes_between(40, BUMP + 67, [RUN, replace(RUN, bumped_from=0)]) == BUMP + 27
+    assert revision_bumps.writes_between(40, BUMP + 67, [RUN, replace(RUN, bumped_from=0)]) == BUMP + 27
 
 
 def test_both_computations_of_a_loss_exclude_a_recorded_bump():
@@ -67,7 +67,7 @@ def test_both_computations_of_a_loss_exclude_a_recorded_bump():
 def test_without_a_record_the_loss_is_only_a_bound_in_revisions(runs):
     _, backup = backup_of(*runs)
     assert (backup.loss.at_most, backup.loss.exact) == (BUMP + 27, False)
-    assert bumps.at_most(BUMP + 27) in loss_text(backup.loss)
+    assert revision_bumps.at_most(BUMP + 27) in loss_text(backup.loss)
 
 
 @pytest.mark.parametrize("runs", [(), (RUN,)])

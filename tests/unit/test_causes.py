@@ -7,8 +7,9 @@ import pytest
 
 from requorum.errors import RequorumError, Unreachable
 from requorum.etcdfiles.faults import EtcdFileError
-from requorum.hosts import programs, wire
-from requorum.survey import causes, disks
+from requorum.hosts.rpc import codec
+from requorum.hosts.system import commands
+from requorum.survey.readers import causes, data_dir
 
 
 def raised_from(err, cause):
@@ -27,13 +28,13 @@ def raised_from(err, cause):
         (EtcdFileError("/d", "x", "empty"), "empty"),
         (EtcdFileError("/Permission denied/db", "x"), "invalid"),
         (raised_from(RequorumError("x"), OSError(errno.EACCES, "x")), "denied"),
-        (raised_from(RequorumError("x"), programs.ExitedNonZero(["docker"], "failed", "permission denied")), "denied"),
+        (raised_from(RequorumError("x"), commands.ExitedNonZero(["docker"], "failed", "permission denied")), "denied"),
         (RequorumError("No such file or directory"), "failed"),
     ],
 )
 def test_the_code_is_the_same_on_both_sides_of_the_wire(err, code):
     with pytest.raises((OSError, RequorumError)) as caught:
-        wire.raise_error(json.loads(json.dumps(wire.encode_error(err))))
+        codec.raise_error(json.loads(json.dumps(codec.encode_error(err))))
     assert (causes.code_of(err), causes.code_of(caught.value)) == (code, code)
 
 
@@ -49,5 +50,5 @@ def test_a_db_that_holds_nothing_differs_from_one_that_is_damaged(content, code,
     snap.mkdir(parents=True)
     if content is not None:
         (snap / "db").write_bytes(content)
-    db, log, tail = disks.read_member(str(snap.parents[1]), "", in_full=True)
+    db, log, tail = data_dir.read_member(str(snap.parents[1]), "", in_full=True)
     assert (db.code, log.code, tail.code) == (code, "absent", "undetermined")

@@ -4,9 +4,9 @@ from dataclasses import replace
 
 import pytest
 
+from requorum.evidence.model import Certificate, OffHost
 from requorum.proof import advice, check, renewal
-from requorum.survey.evidence import Certificate, OffHost
-from requorum.verdict import clocks
+from requorum.verdict.checks import clocks
 from requorum.verdict.decide import decide
 
 from .clusters import cluster, damaged, host, serving, stopped, unreachable

@@ -5,8 +5,8 @@ from typing import Literal
 
 import pytest
 
-from requorum.survey.evidence import Comparison, DbEvidence, Footing, LogEvidence, MemberEvidence, Stand
-from requorum.verdict.claims import check
+from requorum.evidence.model import Comparison, DbEvidence, Footing, LogEvidence, MemberEvidence, Stand
+from requorum.verdict.cluster.db_checks import check
 
 from .evidence import db, log, member, peers, sound, voters
 

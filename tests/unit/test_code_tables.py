@@ -11,7 +11,7 @@ import requorum
 from manual import codes as page
 from release import schemas
 from requorum import error_codes, warning_codes
-from requorum.survey import codes as survey_codes
+from requorum.evidence import codes as survey_codes
 from requorum.verdict import codes as verdict_codes
 
 SOURCE = Path(requorum.__file__).parent

@@ -8,8 +8,8 @@ import pytest
 
 from requorum.deployments.config import Hazard, Setting
 from requorum.deployments.values import BY_HAND
-from requorum.survey.around_values import Around, FoundFile, FoundFolder, FoundRun, HeldFile, Unread, Written
-from requorum.survey.evidence import (
+from requorum.evidence.leftovers import Around, FoundFile, FoundFolder, FoundRun, HeldFile, Unread, Written
+from requorum.evidence.model import (
     SHORT,
     Certificate,
     Comparison,
@@ -23,8 +23,9 @@ from requorum.survey.evidence import (
     Tail,
     Unknown,
 )
-from requorum.survey.poweroff_values import PowerOff
-from requorum.verdict import codes, poweroff
+from requorum.evidence.shutdown_record import PowerOff
+from requorum.verdict import codes
+from requorum.verdict.cluster import shutdown_record
 from requorum.verdict.decide import decide
 from requorum.verdict.rules import RULES
 
@@ -118,7 +119,7 @@ def lagging(comparisons):
 
 def shut_down(*now, snapshots=()):
     """Return a survey of members that have the shutdown record of three sound disks."""
-    disks = tuple(poweroff.disk_of(sound(n)) for n in THREE)
+    disks = tuple(shutdown_record.disk_of(sound(n)) for n in THREE)
     record = PowerOff(
         cluster="demo",
         cluster_id=CLUSTER,
@@ -455,7 +456,7 @@ def test_every_code_has_a_meaning(kind):
 def test_every_code_of_the_verdict_has_a_case():
     """Other packages build findings too, and test their own codes. The cross-check's code is in test_audit.py."""
     package = Path(codes.__file__).parent
-    source = "".join(path.read_text() for path in package.glob("*.py") if path.stem not in ("codes", "refusals"))
+    source = "".join(path.read_text() for path in package.rglob("*.py") if path.stem not in ("codes", "refusals"))
     used = {kind + code for kind, (_, table) in TABLES.items() for code in table if kind or f'"{code}"' in source}
     tested = {code for expected, _ in CASES for code in expected.split()}
     assert used - tested == {

@@ -7,7 +7,7 @@ from random import Random
 
 import pytest
 
-from requorum.cli import host_options
+from requorum.cli.terminal import host_options
 from requorum.errors import UsageError
 from requorum.etcdfiles.mvcc import users
 from requorum.etcdfiles.protowire import WireError

@@ -8,7 +8,7 @@ import pytest
 RACE = """
 import dataclasses, sys, time
 from requorum.decoding import from_builtins, from_json
-from requorum.hosts.everywhere import at_once
+from requorum.hosts.parallel import at_once
 
 @dataclasses.dataclass
 class Inner:

@@ -17,9 +17,9 @@ from requorum.deployments.staticpod.values import StaticPodDeployment
 from requorum.deployments.systemd.values import SystemdDeployment
 from requorum.deployments.values import NAMED, Answers, Deployment, Named, Names
 from requorum.hosts.connection import Here
-from requorum.procedures.values import target_of
-from requorum.run import kinds as step_kinds
-from requorum.run import runbook
+from requorum.procedures.model import target_of
+from requorum.run.engine import registry as step_kinds
+from requorum.run.engine import runbook
 
 from .test_plan import rebuild
 

@@ -47,14 +47,12 @@ def test_every_room_has_its_station() -> None:
 def test_every_operation_is_a_module_and_every_command_is_told_how_to_be_added() -> None:
     """The lists that a new command must be added to name what is there, and nothing else."""
     from requorum import operations
-    from requorum.cli.commands import COMMANDS
+    from requorum.cli.registry import COMMANDS
 
     modules = {path.stem for path in (ROOT / "src/requorum/operations").glob("*.py")} - {"__init__"}
     assert set(operations.MODULES) == modules == set(dir(operations))
-    commands = {path.stem for path in (ROOT / "src/requorum/cli").glob("*_cmd.py")}
+    commands = {path.stem for path in (ROOT / "src/requorum/cli/commands").glob("*.py")} - {"__init__"}
     assert {module for group in COMMANDS.values() for module, _ in group.values()} == commands
-    contract = (ROOT / "pyproject.toml").read_text().partition("a command calls its operation")[2].partition("]]")[0]
-    assert set(re.findall(r"requorum\.cli\.(\w+)", contract)) == commands
 
 
 @pytest.mark.parametrize(

@@ -3,7 +3,7 @@
 import json
 
 from requorum.etcdfiles.messages import ADD_LEARNER_NODE, ADD_NODE, ConfChange
-from requorum.survey.voters import Configuration
+from requorum.survey.readers.conf_changes import Configuration
 
 
 def apply(configuration, kind, number, host, **more):

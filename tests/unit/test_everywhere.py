@@ -4,7 +4,7 @@ import threading
 
 import pytest
 
-from requorum.hosts.everywhere import at_once
+from requorum.hosts.parallel import at_once
 
 
 def test_all_at_the_same_time_and_in_order() -> None:

@@ -8,10 +8,11 @@ import pytest
 from requorum.deployments import controlplane
 from requorum.deployments.container import restarts
 from requorum.errors import RequorumError, Unreachable
-from requorum.hosts import lsof, machine, programs
+from requorum.hosts import machine
+from requorum.hosts.system import commands, lsof
 from requorum.procedures import shutdown
-from requorum.run import alive
-from requorum.survey import certificates
+from requorum.run.support import live_guard
+from requorum.survey.member import tls
 
 
 def failing(error):
@@ -21,7 +22,7 @@ def failing(error):
     return SimpleNamespace(name="node1", call=call)
 
 
-STUCK = failing(programs.TimedOut(["program"], "did not end in time"))
+STUCK = failing(commands.TimedOut(["program"], "did not end in time"))
 LOST = failing(Unreachable("the connection dropped"))
 
 
@@ -30,7 +31,7 @@ def test_the_time_service():
 
 
 def test_unread_certificates_may_expire():
-    (reason,) = shutdown.expiring({"node1": certificates.of_kubernetes(STUCK)}, 0)
+    (reason,) = shutdown.expiring({"node1": tls.of_kubernetes(STUCK)}, 0)
     assert "did not end in time" in reason.text
 
 
@@ -47,7 +48,7 @@ def test_an_unread_manifest_is_not_skipped():
 def test_a_member_that_nobody_could_probe_is_not_lost():
     plan, peer = SimpleNamespace(lost="m3", replaces=3), SimpleNamespace(id=3, peer_urls=["http://127.0.0.1:1"])
     with pytest.raises(RequorumError, match="the connection dropped"):
-        alive.refuse_answering(plan, [peer], [LOST])
+        live_guard.refuse_answering(plan, [peer], [LOST])
 
 
 def test_lsof(tmp_path):

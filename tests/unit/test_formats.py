@@ -9,7 +9,7 @@ import pytest
 from requorum.errors import UsageError
 from requorum.hosts.connection import Here
 from requorum.operations import records
-from requorum.run import fetch, journal, lock
+from requorum.run.state import journal, lock, takeover
 
 SAVED = Path(__file__).parents[1] / "data" / "saved"
 
@@ -31,12 +31,12 @@ def test_an_old_journal_is_continued_with_named_lines(old_run):
 
 
 def test_a_later_journal_is_refused_and_does_not_count_as_finished(old_run):
-    assert fetch.state_on(Here(), old_run.folder) == journal.FINISHED
+    assert takeover.state_on(Here(), old_run.folder) == journal.FINISHED
     with old_run.path.open("a") as file:
         file.write('{"schema": "requorum/Journal/v2"}\n')
     with pytest.raises(UsageError, match="Journal/v2"):
         journal.load(old_run.plan.run)
-    assert fetch.state_on(Here(), old_run.folder) == ""
+    assert takeover.state_on(Here(), old_run.folder) == ""
 
 
 def test_a_record_opens_with_and_without_its_schema(old_run, tmp_path):

@@ -8,16 +8,16 @@ import pytest
 
 from requorum.deployments import hazards, manifest, settings
 from requorum.deployments.config import Hazard, MemberConfig, Setting
-from requorum.deployments.process import acts as process
+from requorum.deployments.process import driver as process
 from requorum.deployments.process.values import ProcessDeployment
-from requorum.deployments.staticpod import acts as staticpod
+from requorum.deployments.staticpod import driver as staticpod
 from requorum.deployments.staticpod.values import StaticPodDeployment
 from requorum.deployments.systemd.values import SystemdDeployment
 from requorum.errors import Refused
+from requorum.evidence.model import Binaries, MemberEvidence, Place, Survey
 from requorum.hosts.connection import Here
-from requorum.procedures.make import make_plan
-from requorum.survey.evidence import Binaries, MemberEvidence, Place, Survey
-from requorum.verdict import values
+from requorum.procedures.recover import make_plan
+from requorum.verdict import model
 from requorum.verdict.decide import decide
 
 from .evidence import TOOLS, alive, db, finding_codes, log, lost, member, sound, survey
@@ -177,7 +177,7 @@ class TestVerdict:
         """Before anything is planned, with the place and what to change; a survey goes on, a cluster that lives too."""
         those = survey(sound(1), having(sound(2), flags="--force-new-cluster"), sound(3))
         verdict = decide(those)
-        assert verdict.kind == values.START_AS_IS
+        assert verdict.kind == model.START_AS_IS
         assert "danger: /unit:7: --force-new-cluster=true" in said(those, "m2")
         with pytest.raises(Refused) as err:
             make_plan(those, verdict, run="r1", tools="/opt/etcd")
@@ -304,7 +304,7 @@ class TestUpgrade:
         """Refused, with what to bring where; also where a start as is would do and a source is named."""
         those = self.of("3.6.16", "3.6.16", "3.6.16", hole=True)
         verdict = decide(those)
-        assert verdict.kind == values.REBUILD
+        assert verdict.kind == model.REBUILD
         with pytest.raises(Refused) as err:
             make_plan(those, verdict, run="r1", tools="/opt/etcd")
         assert "m1 3.6.16, m2 3.6.16, m3 3.6.16" in err.value.message
@@ -318,7 +318,7 @@ class TestUpgrade:
     def test_nothing_else_may_start(self, data: str, version: str) -> None:
         """Not back, not over two versions at once."""
         verdict = decide(self.of(version, version, version, data=data))
-        assert verdict.kind == values.START_AS_IS
+        assert verdict.kind == model.START_AS_IS
         assert f"etcd {data[:3]}" in verdict.refusal
         assert f"of {data[:3]} into /opt/bin" in verdict.refusal_hint
 

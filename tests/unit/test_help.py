@@ -8,8 +8,8 @@ from pathlib import Path
 
 import pytest
 
-from requorum.cli.commands import COMMANDS
-from requorum.cli.topics import TOPICS, text
+from requorum.cli.help_topics import TOPICS, text
+from requorum.cli.registry import COMMANDS
 from requorum.inventory import inventory
 
 TYPED = [typed for group in COMMANDS.values() for typed in group]

@@ -5,11 +5,11 @@ import json
 import click
 import pytest
 
-from requorum.cli.commands import cli
+from requorum.cli.registry import cli
 from requorum.errors import UsageError
 from requorum.inventory import find, hooks
 from requorum.inventory.hooks import Hook
-from requorum.run import hook_facts
+from requorum.run.hooks import environment
 
 OWN = """schema: requorum/Inventory/v1
 cluster: prod
@@ -123,4 +123,4 @@ def test_a_bad_ansible_variable_is_a_usage_error(ansible, files):
 def test_no_fact_sets_an_option_of_the_cli():
     prefixes = [f"REQUORUM_{name.upper().replace('-', '_')}_" for name in cli.list_commands(click.Context(cli))]
     prefixes += [f"REQUORUM_{param.name.upper()}" for param in cli.params]
-    assert not [p for p in prefixes if p.startswith(hook_facts.PREFIX) or hook_facts.PREFIX.startswith(p)]
+    assert not [p for p in prefixes if p.startswith(environment.PREFIX) or environment.PREFIX.startswith(p)]

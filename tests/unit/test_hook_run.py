@@ -6,13 +6,15 @@ from dataclasses import replace
 
 import pytest
 
-from requorum.hosts.address import HERE
+from requorum.evidence.model import ControlPod
 from requorum.hosts.connection import Connections
-from requorum.procedures.values import PlanHook, PlanHost
+from requorum.hosts.ssh.address import HERE
+from requorum.procedures.model import PlanHook, PlanHost
 from requorum.reasons import Reason, with_warnings
-from requorum.run import hook_facts, hook_readiness, runbook
-from requorum.run.journal import Journal
-from requorum.survey.evidence import ControlPod
+from requorum.run.engine import runbook
+from requorum.run.hooks import environment
+from requorum.run.hooks import readiness as hooks_readiness
+from requorum.run.state.journal import Journal
 
 from .test_weaker import REBUILD
 
@@ -20,8 +22,8 @@ PROVEN = with_warnings(replace(REBUILD, source=None, unproven="", loss_at_most=0
 
 
 def facts(plan, tmp_path):
-    env = hook_facts.environment(Journal(folder=tmp_path, plan=plan), "apps")
-    return {name.removeprefix(hook_facts.PREFIX): value for name, value in env.items()}
+    env = environment.environment(Journal(folder=tmp_path, plan=plan), "apps")
+    return {name.removeprefix(environment.PREFIX): value for name, value in env.items()}
 
 
 @pytest.mark.parametrize(
@@ -59,6 +61,6 @@ def test_an_api_server_that_does_not_listen_holds_the_hooks_back(tmp_path):
         )
         journal = Journal(folder=tmp_path, plan=replace(REBUILD, hosts=(PlanHost(name="cp", pods=(pod,)),)))
         for need_all in (True, False):
-            readiness = hook_readiness.look(journal, connections, need_all=need_all)
+            readiness = hooks_readiness.look(journal, connections, need_all=need_all)
             assert readiness.obstacle
             assert readiness.ready == ()

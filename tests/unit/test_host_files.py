@@ -10,15 +10,15 @@ from hypothesis import strategies as st
 from requorum.deployments import configfile, envfile, hostfile, kubelet, manifest, settings
 from requorum.deployments.container import envlist
 from requorum.deployments.goyaml import document
-from requorum.deployments.process import acts as process
+from requorum.deployments.process import driver as process
 from requorum.deployments.process.values import ProcessDeployment
-from requorum.deployments.staticpod import acts as staticpod
+from requorum.deployments.staticpod import driver as staticpod
 from requorum.deployments.staticpod.values import StaticPodDeployment
 from requorum.deployments.systemd import unitsettings
 from requorum.deployments.systemd.values import SystemdDeployment
 from requorum.errors import RequorumError
-from requorum.hosts import etcdargs, podlogs
 from requorum.hosts.connection import Here
+from requorum.hosts.system import etcd_cmdline, pod_logs
 from tests.fixtures import hostfiles
 
 from .test_manifest import KUBEADM
@@ -178,7 +178,7 @@ def test_kubelet_drop_ins_move_the_pods_and_their_logs(tmp_path):
     log.parent.mkdir(parents=True)
     log.touch()
     pod = StaticPodDeployment(namespace="ns", pod="pod", container="etcd", logs=found.logs)
-    assert podlogs.newest(*pod.written_to[1:]) == log
+    assert pod_logs.newest(*pod.written_to[1:]) == log
 
 
 @pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])
@@ -193,4 +193,4 @@ def test_kubelet_drop_ins_move_the_pods_and_their_logs(tmp_path):
 )
 def test_hosts_find_the_same_data_dir(text, encoding):
     raw = text.encode(encoding)
-    assert etcdargs.data_dir_in(raw) == settings.from_yaml(raw, "x")["data-dir"]
+    assert etcd_cmdline.data_dir_in(raw) == settings.from_yaml(raw, "x")["data-dir"]

@@ -2,7 +2,7 @@
 
 import pytest
 
-from requorum.cli import host_options
+from requorum.cli.terminal import host_options
 
 EVENTS = ["-i", "my hosts.yaml", "--cluster", "events", "-K"]
 

@@ -5,12 +5,12 @@ import dataclasses
 import pytest
 
 from requorum.errors import Refused
-from requorum.procedures.make import make_plan
-from requorum.survey.around_values import Around, FoundFolder
-from requorum.survey.evidence import LogEvidence, MemberConfig, MemberEvidence, Unknown
-from requorum.verdict import values
+from requorum.evidence.leftovers import Around, FoundFolder
+from requorum.evidence.model import LogEvidence, MemberConfig, MemberEvidence, Unknown
+from requorum.procedures.recover import make_plan
+from requorum.verdict import model
+from requorum.verdict.cluster.identity import identities
 from requorum.verdict.decide import decide
-from requorum.verdict.identity import identities
 
 from .evidence import CLUSTER, alive, db, finding_codes, log, member, peers, sound, survey
 
@@ -41,7 +41,7 @@ def test_one_disk_named_twice_counts_once() -> None:
     assert identities(survey(one, again)).twice == {"m1-again": "m1"}
     assert verdict.basis is not None
     assert verdict.basis.read == 1
-    assert verdict.kind == values.REBUILD
+    assert verdict.kind == model.REBUILD
     assert verdict.basis.unproven_code == "too-few-wals"
 
 
@@ -59,7 +59,7 @@ def test_one_that_serves_from_anothers_disk() -> None:
     third = dataclasses.replace(known(sound(3)), disk=("boot:1:7",))
     first = dataclasses.replace(copied(1, of=3), disk=third.disk, live=alive(3))
     verdict = decide(survey(first, dataclasses.replace(known(sound(2)), live=alive(2)), third))
-    assert (verdict.rule, verdict.kind) == ("B", values.UNDECIDED)
+    assert (verdict.rule, verdict.kind) == ("B", model.UNDECIDED)
     assert verdict.rule_code == "running-on-shared-disk"
 
 
@@ -69,7 +69,7 @@ def test_one_etcd_that_is_named_twice() -> None:
     again = dataclasses.replace(third, name="m3-again")
     verdict = decide(survey(*(dataclasses.replace(known(sound(n)), live=alive(n)) for n in (1, 2)), third, again))
     assert "false-quorum" not in finding_codes(verdict)
-    assert verdict.kind in (values.HEALTHY, values.REPLACE_MEMBERS)
+    assert verdict.kind in (model.HEALTHY, model.REPLACE_MEMBERS)
 
 
 def test_a_copied_disk_is_no_second_witness() -> None:
@@ -93,7 +93,7 @@ def test_a_copy_that_goes_beyond_the_original() -> None:
     verdict = decide(survey(known(sound(1, 95)), known(sound(2)), copied(3, of=1)))
     assert verdict.basis is not None
     assert verdict.basis.read == 1
-    assert verdict.kind == values.REBUILD
+    assert verdict.kind == model.REBUILD
     assert "disk-rolled-back" in finding_codes(verdict, "m1")
 
 
@@ -114,7 +114,7 @@ def test_three_restores_with_one_set_of_ids_do_not_start() -> None:
         for n in (1, 2, 3)
     ]
     verdict = decide(survey(*alone))
-    assert verdict.kind != values.START_AS_IS
+    assert verdict.kind != model.START_AS_IS
     assert len(identities(survey(*alone)).copies) == 3
 
 
@@ -133,7 +133,7 @@ def test_addresses_that_all_changed_need_a_rebuild() -> None:
         elsewhere = dataclasses.replace(one.config, peer_urls=(f"http://10.9.9.{one.name[1:]}:2380",))
         moved.append(dataclasses.replace(one, config=elsewhere))
     verdict = decide(survey(*moved))
-    assert verdict.kind == values.REBUILD
+    assert verdict.kind == model.REBUILD
     assert verdict.source is not None
     assert verdict.source.loss.proven_none
     assert verdict.no_start_code == "peer-urls-changed"
@@ -145,7 +145,7 @@ def test_one_changed_address_is_named_and_does_not_stop_a_start() -> None:
     assert isinstance(last.config, MemberConfig)
     last = dataclasses.replace(last, config=dataclasses.replace(last.config, peer_urls=("http://10.9.9.3:2380",)))
     verdict = decide(survey(known(sound(1)), known(sound(2)), last))
-    assert verdict.kind == values.START_AS_IS
+    assert verdict.kind == model.START_AS_IS
     assert "peer-url-changed" in finding_codes(verdict, "m3")
 
 
@@ -157,7 +157,7 @@ def test_a_name_for_the_same_address_is_no_move() -> None:
         config = dataclasses.replace(one.config, peer_urls=(f"http://etcd{one.name[1:]}.internal:2380",))
         named.append(dataclasses.replace(one, config=config, still_at=one.config.peer_urls))
     assert identities(survey(*named)).moved == {}
-    assert decide(survey(*named)).kind == values.START_AS_IS
+    assert decide(survey(*named)).kind == model.START_AS_IS
 
 
 def test_who_moved_does_not_start_first() -> None:
@@ -170,7 +170,7 @@ def test_who_moved_does_not_start_first() -> None:
     assert verdict.start is not None
     assert (verdict.start.members, verdict.start.first) == (("m1", "m2", "m3"), ("m2", "m3"))
     ahead = decide(survey(moved, known(sound(2, 99)), known(sound(3, 97))))
-    assert ahead.kind == values.REBUILD
+    assert ahead.kind == model.REBUILD
     assert ahead.no_start_code == "peer-urls-changed"
 
 

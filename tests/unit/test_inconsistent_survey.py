@@ -5,9 +5,9 @@ from dataclasses import replace
 import pytest
 
 from requorum.etcd import versions
-from requorum.procedures.make import make_plan
-from requorum.survey.evidence import MergedLog, Piece
-from requorum.verdict import values
+from requorum.evidence.model import MergedLog, Piece
+from requorum.procedures.recover import make_plan
+from requorum.verdict import model
 from requorum.verdict.decide import decide
 
 from .evidence import TOOLS, db, log, member, sound, survey
@@ -28,7 +28,7 @@ def test_merged_log_that_names_an_unknown_member_does_not_change_the_verdict():
     piece = Piece(member="m9", first=91, last=100, why="same term")
     merged = MergedLog(follows="m1", base="m1", pieces=(piece,), tail=sound(1).tail)
     verdict = decide(replace(intact, merged=(merged,)))
-    assert verdict.kind == values.START_AS_IS
+    assert verdict.kind == model.START_AS_IS
     assert verdict.start == decide(intact).start
 
 

@@ -14,20 +14,21 @@ import pytest
 
 from requorum.errors import RequorumError, StoppedMidway, UsageError
 from requorum.etcd.binaries import Binaries
-from requorum.hosts import linefile
-from requorum.hosts.address import HERE
 from requorum.hosts.connection import Connections
-from requorum.procedures import inforce
-from requorum.procedures.make import make_plan
-from requorum.procedures.values import Plan, Step
+from requorum.hosts.ssh.address import HERE
+from requorum.hosts.system import append_only
+from requorum.procedures import effective_plan
+from requorum.procedures.model import Plan, Step
+from requorum.procedures.recover import make_plan
 from requorum.reasons import Reason, with_warnings
-from requorum.run import execute, journal, lock, runbook
-from requorum.run.context import Context
-from requorum.run.journal import BEGIN, DONE, FAILED, FINISHED, ROLLED_BACK, ROLLING_BACK, UNDONE, Journal
-from requorum.run.steps import build_source
-from requorum.run.steps.build_source import BuiltSource
+from requorum.run.engine import execute, runbook
+from requorum.run.state import journal, lock
+from requorum.run.state.journal import BEGIN, DONE, FAILED, FINISHED, ROLLED_BACK, ROLLING_BACK, UNDONE, Journal
+from requorum.run.steps.restore import build_snapshot
+from requorum.run.steps.restore.build_snapshot import BuiltSource
+from requorum.run.support.context import Context
 from requorum.verdict.decide import decide
-from requorum.verdict.values import Loss
+from requorum.verdict.model import Loss
 
 from . import test_plan
 from .evidence import db, log, member, peers, place, survey, voters
@@ -87,8 +88,8 @@ def test_what_was_written_is_read(plan: Plan) -> None:
     made.write(UNDONE, "y", "m1")
     again = journal.load("r1")
     assert again.done[step.id] == {"path": "é\n"}
-    assert build_source.STEP.of(again, "m1") == BuiltSource(path="é\n")
-    assert build_source.STEP.of(again, "m2") is None
+    assert build_snapshot.STEP.of(again, "m1") == BuiltSource(path="é\n")
+    assert build_snapshot.STEP.of(again, "m2") is None
     assert again.undone == {"y"}
     assert again.last_sign == made.last_sign
     for state in (FINISHED, ROLLING_BACK, ROLLED_BACK):
@@ -104,7 +105,7 @@ def test_what_another_machine_rolled_back_is_not_finished(plan: Plan) -> None:
     beside.parent.mkdir(parents=True)
     for event in (ROLLING_BACK, ROLLED_BACK):
         line = {"at": "2026-01-01T00:00:00+00:00", "event": event, "step": "", "member": ""}
-        linefile.append_durably(beside, json.dumps(line).encode() + b"\n")
+        append_only.append_durably(beside, json.dumps(line).encode() + b"\n")
     assert journal.load("r1").state == ROLLED_BACK
 
 
@@ -233,7 +234,7 @@ def test_the_last_look_is_in_force(plan: Plan) -> None:
     )
     now = with_warnings(now, [Reason(code="loss-unproven", text="1 of 3 logs")])
     made = journal.create(plan)
-    decided = inforce.decision(plan, now, ("more may be lost",), ("m1",))
+    decided = effective_plan.decision(plan, now, ("more may be lost",), ("m1",))
     again = looked_again(made, {"decision": msgspec.to_builtins(decided), "source": None, "least_revision": 5})
     assert again.plan == made.plan
     assert (again.plan.bump, again.plan.loss_at_most, again.plan.least_revision) == (1_000_000, 7, 5)
@@ -341,7 +342,7 @@ def test_a_host_is_believed_about_itself(tmp_path: Path) -> None:
         path = tmp_path / name / "r1" / "journal.jsonl"
         path.parent.mkdir(parents=True, exist_ok=True)
         line = {"at": "2026-01-01T00:00:00+00:00", "event": event, "step": step, "member": member}
-        linefile.append_durably(path, json.dumps(line).encode() + b"\n")
+        append_only.append_durably(path, json.dumps(line).encode() + b"\n")
 
     for name, id_ in ids.items():
         write("m1", DONE, id_, name)

@@ -6,12 +6,12 @@ import time
 
 import pytest
 
-from requorum.deployments.staticpod import acts
+from requorum.deployments.staticpod import driver
 from requorum.deployments.staticpod.values import StaticPodDeployment
-from requorum.hosts import programs
 from requorum.hosts.connection import Here
-from requorum.procedures.values import PlanHost
-from requorum.run.steps import start_services
+from requorum.hosts.system import commands
+from requorum.procedures.model import PlanHost
+from requorum.run.steps.common import start_services
 
 from .stand_in_host import StandInHost
 
@@ -22,7 +22,7 @@ SWAP_ON = "failed to run Kubelet: running with swap on is not supported"
 @pytest.fixture
 def host(tmp_path, monkeypatch):
     made = StandInHost(tmp_path / "host")
-    monkeypatch.setattr(programs, "PATH", str(made.bin))
+    monkeypatch.setattr(commands, "PATH", str(made.bin))
     return made
 
 
@@ -35,7 +35,7 @@ def cause_of_death(host, state, journal):
     later = time.time() + 3600  # the manifest's age stays 0, however slowly the test runs
     os.utime(manifest, (later, later))
     pod = StaticPodDeployment(manifests=(str(manifest),), pod="etcd-cp1", namespace="kube-system", container="etcd")
-    return acts.dead(Here(), pod, [host.root / "data"])
+    return driver.dead(Here(), pod, [host.root / "data"])
 
 
 def test_kubelet_that_restarts_until_its_runtime_answers_is_waited_for(host):

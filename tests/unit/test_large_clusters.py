@@ -11,18 +11,18 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from lab import nodeobjects
-from requorum.cli import render_power
-from requorum.hosts import logins, openssh
-from requorum.hosts.address import Address
+from requorum.cli.render import power as render_power
+from requorum.hosts.ssh import client, logins
+from requorum.hosts.ssh.address import Address
 from requorum.hosts.sweep import sweep
 from requorum.kubernetes import calls
 from requorum.kubernetes.objects import Object, fields_of
 from requorum.procedures import shutdown
-from requorum.procedures.values import PlanHost
+from requorum.procedures.model import PlanHost
 from requorum.reasons import Reason, with_warnings
 from requorum.reports.power import Shutdown
-from requorum.run import journal
-from requorum.run.steps import uncordon
+from requorum.run.state import journal
+from requorum.run.steps.power import uncordon
 
 from .clusters import cluster
 from .test_shutdown_plan import RECORD, SERVING, plan_for
@@ -117,4 +117,4 @@ def test_no_job_starts_after_the_deadline():
     ],
 )
 def test_hints_for_sudo_and_sudo_rs(errors, hint):
-    assert hint in openssh.hint_of(ADDRESS, errors)
+    assert hint in client.hint_of(ADDRESS, errors)

@@ -9,17 +9,17 @@ import msgspec
 import pytest
 
 from requorum.errors import RequorumError
+from requorum.evidence import codec
+from requorum.evidence.model import Survey, Unknown
 from requorum.operations import plan as plans
 from requorum.operations import survey as surveys
-from requorum.procedures import gates, inforce
-from requorum.procedures.make import make_plan
-from requorum.procedures.values import Plan
-from requorum.procedures.weaker import weaker
+from requorum.procedures import effective_plan, gates
+from requorum.procedures.model import Plan
+from requorum.procedures.recover import make_plan
+from requorum.procedures.regressions import weaker
 from requorum.proof.prove import Proof
 from requorum.reasons import Reason, add_warnings
-from requorum.run import journal
-from requorum.survey import codec
-from requorum.survey.evidence import Survey, Unknown
+from requorum.run.state import journal
 from requorum.verdict.decide import decide
 
 SAVED = Path(__file__).parents[1] / "data" / "saved"
@@ -114,7 +114,7 @@ def test_a_new_danger_is_asked_about():
 def test_unrecognized_text_is_not_agreed_to_and_not_forgotten():
     agreed, now = edited_plan(warnings=["m3 is elsewhere"], dangers=["m1: something"]), planned_today("0.2.0")
     assert len(weaker(agreed, now)) == 2
-    assert "m3 is elsewhere" in inforce.decision(agreed, now).warnings
+    assert "m3 is elsewhere" in effective_plan.decision(agreed, now).warnings
 
 
 @pytest.mark.parametrize(("release", "of_proof"), [("0.1.0", ["member-not-serving"]), ("0.2.0", [])])

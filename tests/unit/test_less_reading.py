@@ -7,7 +7,7 @@ from pathlib import Path
 from requorum.deployments.goyaml import document
 from requorum.etcdfiles import faults
 from requorum.etcdfiles.wal import scan
-from requorum.hosts import agent
+from requorum.hosts.rpc import agent
 
 MB = 1 << 20
 

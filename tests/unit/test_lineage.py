@@ -4,8 +4,8 @@ import dataclasses
 
 import pytest
 
-from requorum.survey.evidence import DbEvidence, Fork, LogEvidence, MemberEvidence
-from requorum.survey.lineage import applied_alike
+from requorum.evidence.model import DbEvidence, Fork, LogEvidence, MemberEvidence
+from requorum.evidence.timelines import applied_alike
 from tests.unit.evidence import db, log, lost, member
 
 

@@ -14,8 +14,8 @@ import pytest
 
 from requorum.errors import Locked, RequorumError
 from requorum.hosts.connection import Here
-from requorum.procedures.values import PlanMember
-from requorum.run import lock
+from requorum.procedures.model import PlanMember
+from requorum.run.state import lock
 
 from .evidence import TOOLS, config, place
 from .evidence import sound as surveyed

@@ -9,12 +9,12 @@ import pytest
 
 from requorum.deployments.staticpod.values import StaticPodDeployment
 from requorum.errors import Refused
-from requorum.hosts.address import HERE
 from requorum.hosts.connection import Connections
+from requorum.hosts.ssh.address import HERE
 from requorum.procedures.replace import replace_plan
-from requorum.run import journal
-from requorum.run.context import Context
-from requorum.run.steps import remove_member
+from requorum.run.state import journal
+from requorum.run.steps.replace import remove_member
+from requorum.run.support.context import Context
 from requorum.verdict.decide import decide
 
 from .evidence import TOOLS, alive, peers, sound, survey

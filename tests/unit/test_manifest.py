@@ -13,7 +13,7 @@ from ruamel.yaml import YAML
 
 from requorum.deployments import manifest, settings
 from requorum.deployments.podvariables import Node
-from requorum.deployments.staticpod import acts as staticpod
+from requorum.deployments.staticpod import driver as staticpod
 from requorum.deployments.staticpod.values import StaticPodDeployment
 from requorum.errors import RequorumError
 from requorum.hosts.connection import Here

@@ -4,13 +4,13 @@ from dataclasses import replace
 
 import pytest
 
+from requorum.evidence.majority import outvoted
+from requorum.evidence.merge_plan import Route, routes
+from requorum.evidence.model import Comparison, DbEvidence, Footing, MergedLog, Piece, Run, Stand, Survey, Tail
 from requorum.hosts.connection import Here
-from requorum.survey.compared import outvoted
-from requorum.survey.comparing import compare
-from requorum.survey.evidence import Comparison, DbEvidence, Footing, MergedLog, Piece, Run, Stand, Survey, Tail
-from requorum.survey.merged import Route, routes
-from requorum.verdict.basis import start_loss
+from requorum.survey.compare.dbs import compare
 from requorum.verdict.decide import decide
+from requorum.verdict.loss.quorum_proof import start_loss
 from tests.unit import evidence
 from tests.unit.evidence import db, log, member, survey, voters
 

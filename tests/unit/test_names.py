@@ -5,12 +5,12 @@ from dataclasses import replace
 import pytest
 
 from requorum.errors import RequorumError, UsageError
+from requorum.evidence.model import Address, OffHost
 from requorum.procedures import names
-from requorum.procedures.make import make_plan
+from requorum.procedures.recover import make_plan
 from requorum.procedures.replace import replace_plan
-from requorum.procedures.without import without
-from requorum.run.steps import look_again
-from requorum.survey.evidence import Address, OffHost
+from requorum.procedures.skip_host import without
+from requorum.run.steps.common import resurvey
 from requorum.verdict.decide import decide
 
 from .clusters import cluster, damaged, host, serving, steps, stopped, unreachable, warnings
@@ -125,7 +125,7 @@ def test_a_run_goes_on_without_a_member_that_the_disks_know_only_by_id():
     three = cluster(*two.members, stopped(3, db=db(90, of=NAMELESS)))
     agreed = without(make_plan(three, decide(three), run="r1", tools="/opt"), {"host3": "no route"})
     assert agreed.member("m3").config.peer_urls == (url(3),)
-    assert ("member-off", "3") not in warnings(look_again.plan_now(agreed, two, decide(two)))
+    assert ("member-off", "3") not in warnings(resurvey.plan_now(agreed, two, decide(two)))
 
 
 def test_a_warning_names_the_host_of_a_voter_that_has_only_an_id():

@@ -7,10 +7,10 @@ from typing import Any
 
 import pytest
 
-from requorum.deployments import parked
+from requorum.deployments import parked_manifests
 from requorum.errors import RequorumError
-from requorum.hosts import files
 from requorum.hosts.connection import Connection, Here
+from requorum.hosts.system import files
 
 ORIGINAL, CHANGED, FOREIGN = b"original", b"changed", b"foreign"
 CHANGES = {
@@ -57,28 +57,28 @@ def manifest(tmp_path: Path) -> Path:
 
 def fence(host: Connection, manifest: Path) -> None:
     """Fenced by run A."""
-    parked.fence(host, manifest, "A")
+    parked_manifests.fence(host, manifest, "A")
 
 
 def lift(host: Connection, manifest: Path) -> None:
     """Changed by run A."""
-    parked.replace(host, manifest, "A", CHANGED)
+    parked_manifests.replace(host, manifest, "A", CHANGED)
 
 
 def take_over(host: Connection, manifest: Path) -> None:
     """Fenced by hand, and then by run A."""
-    parked.fence(host, manifest, "fence-X")
-    parked.fence(host, manifest, "A")
+    parked_manifests.fence(host, manifest, "fence-X")
+    parked_manifests.fence(host, manifest, "A")
 
 
 def release(host: Connection, manifest: Path) -> None:
     """Rolled back."""
-    parked.release(host, manifest, "A")
+    parked_manifests.release(host, manifest, "A")
 
 
 def hold(host: Connection, manifest: Path) -> None:
     """Rolled back to a fence of before."""
-    parked.hold(host, manifest, "A", "fence-X")
+    parked_manifests.hold(host, manifest, "A", "fence-X")
 
 
 WAYS: dict[str, tuple[tuple[Step, ...], bytes | None]] = {
@@ -96,7 +96,7 @@ WAYS: dict[str, tuple[tuple[Step, ...], bytes | None]] = {
 def somewhere(manifest: Path) -> set[bytes]:
     """All that lies in kubelet's folder and beside it."""
     paths = [*manifest.parent.iterdir()]
-    beside = parked.folder_of(manifest.parent)
+    beside = parked_manifests.folder_of(manifest.parent)
     paths += beside.iterdir() if beside.exists() else ()
     return {path.read_bytes() for path in paths}
 
@@ -109,7 +109,7 @@ def test_killed_between_any_two_changes(manifest: Path, name: str) -> None:
     while True:
         for path in [*manifest.parent.iterdir()]:
             path.unlink()
-        beside = parked.folder_of(manifest.parent)
+        beside = parked_manifests.folder_of(manifest.parent)
         for path in [*beside.iterdir()] if beside.exists() else []:
             path.unlink()
         manifest.with_name("kube-apiserver.yaml").write_bytes(b"other")
@@ -122,12 +122,12 @@ def test_killed_between_any_two_changes(manifest: Path, name: str) -> None:
                 died = True
                 deaths += 1
                 assert ORIGINAL in somewhere(manifest), f"lost before change {at}"
-                assert "etcd.yaml" in parked.names(Here(), manifest.parent), f"not found before change {at}"
-                assert parked.read(Here(), manifest) in (ORIGINAL, CHANGED)
+                assert "etcd.yaml" in parked_manifests.names(Here(), manifest.parent), f"not found before change {at}"
+                assert parked_manifests.read(Here(), manifest) in (ORIGINAL, CHANGED)
                 if step is not release:
                     assert (
                         not (manifest.exists() and manifest.read_bytes() == ORIGINAL)
-                        or parked.fenced_by(Here(), manifest) == ""
+                        or parked_manifests.fenced_by(Here(), manifest) == ""
                     )
                 mortal = Mortal(-1)
                 step(mortal, manifest)
@@ -144,10 +144,10 @@ def test_an_original_that_is_kept_is_no_fence(manifest: Path) -> None:
     here = Here()
     fence(here, manifest)
     lift(here, manifest)
-    assert parked.fenced_by(here, manifest) == ""
+    assert parked_manifests.fenced_by(here, manifest) == ""
     manifest.unlink()
-    assert parked.fenced_by(here, manifest) == ""
-    assert parked.names(here, manifest.parent) == ["kube-apiserver.yaml"]
+    assert parked_manifests.fenced_by(here, manifest) == ""
+    assert parked_manifests.names(here, manifest.parent) == ["kube-apiserver.yaml"]
 
 
 def test_what_somebody_writes_meanwhile_is_not_overwritten(manifest: Path) -> None:
@@ -179,32 +179,32 @@ def test_nothing_passes_through_kubelets_folder(manifest: Path) -> None:
     seen.clear()
     hold(here, manifest)
     assert seen == []
-    assert parked.fenced_by(here, manifest) == "fence-X"
-    assert parked.read(here, manifest) == ORIGINAL
+    assert parked_manifests.fenced_by(here, manifest) == "fence-X"
+    assert parked_manifests.read(here, manifest) == ORIGINAL
 
 
 def let_go(host: Connection, manifest: Path, run: str) -> None:
     """A run ends."""
-    parked.release(host, manifest, run)
+    parked_manifests.release(host, manifest, run)
 
 
 def test_shared_by_two_clusters(manifest: Path) -> None:
     """kubelet gets it back when the last run gives it up, whoever that is; to let go twice changes nothing."""
     here = Here()
     for first, second in (("A", "B"), ("B", "A")):
-        parked.fence_shared(here, manifest, "A")
-        parked.fence_shared(here, manifest, "B")
-        parked.fence_shared(here, manifest, "B")
-        assert parked.fences(here, manifest) == ("A", "B")
+        parked_manifests.fence_shared(here, manifest, "A")
+        parked_manifests.fence_shared(here, manifest, "B")
+        parked_manifests.fence_shared(here, manifest, "B")
+        assert parked_manifests.fences(here, manifest) == ("A", "B")
         for _ in range(2):
             let_go(here, manifest, first)
             assert not manifest.exists()
-            assert parked.fences(here, manifest) == (second,)
-            assert parked.read(here, manifest) == ORIGINAL
+            assert parked_manifests.fences(here, manifest) == (second,)
+            assert parked_manifests.read(here, manifest) == ORIGINAL
         let_go(here, manifest, second)
         assert manifest.read_bytes() == ORIGINAL
-        assert parked.fences(here, manifest) == ()
-        assert not parked.folder_of(manifest.parent).exists()
+        assert parked_manifests.fences(here, manifest) == ()
+        assert not parked_manifests.folder_of(manifest.parent).exists()
 
 
 class Interleaved(Here):
@@ -225,21 +225,21 @@ class Interleaved(Here):
 @pytest.mark.parametrize("at", range(16))
 def test_two_let_go_at_the_same_time(manifest: Path, at: int) -> None:
     """Wherever the one is when the other does it: kubelet has the manifest in the end, and it is never lost."""
-    parked.fence_shared(Here(), manifest, "A")
-    parked.fence_shared(Here(), manifest, "B")
+    parked_manifests.fence_shared(Here(), manifest, "A")
+    parked_manifests.fence_shared(Here(), manifest, "B")
     let_go(Interleaved(at, lambda: let_go(Here(), manifest, "B")), manifest, "A")
     let_go(Here(), manifest, "B")
     assert manifest.read_bytes() == ORIGINAL
-    assert parked.fences(Here(), manifest) == ()
+    assert parked_manifests.fences(Here(), manifest) == ()
 
 
 @pytest.mark.parametrize("at", range(16))
 def test_one_comes_when_the_other_goes(manifest: Path, at: int) -> None:
     """Whoever comes holds it once it has looked again, as it does before data moves; and gives it back."""
-    parked.fence_shared(Here(), manifest, "A")
-    let_go(Interleaved(at, lambda: parked.fence_shared(Here(), manifest, "B")), manifest, "A")
-    parked.fence_shared(Here(), manifest, "B")
-    assert parked.fences(Here(), manifest) == ("B",)
-    assert parked.read(Here(), manifest) == ORIGINAL
+    parked_manifests.fence_shared(Here(), manifest, "A")
+    let_go(Interleaved(at, lambda: parked_manifests.fence_shared(Here(), manifest, "B")), manifest, "A")
+    parked_manifests.fence_shared(Here(), manifest, "B")
+    assert parked_manifests.fences(Here(), manifest) == ("B",)
+    assert parked_manifests.read(Here(), manifest) == ORIGINAL
     let_go(Here(), manifest, "B")
     assert manifest.read_bytes() == ORIGINAL

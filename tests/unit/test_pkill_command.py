@@ -9,7 +9,7 @@ import pytest
 
 from requorum.deployments import controlplane
 from requorum.deployments.staticpod.values import ControlPod
-from requorum.run import by_hand
+from requorum.run.support import manual_commands
 
 
 @pytest.mark.parametrize("program", controlplane.PROGRAMS)
@@ -21,4 +21,4 @@ def test_pkill_pattern_is_the_name_that_the_kernel_reports(tmp_path, program):
         child.stdout.readline()
         name = Path(f"/proc/{child.pid}/comm").read_text().strip()
     pod = ControlPod(manifest="pod.yaml", program=program, pod=program, namespace="kube-system", socket="")
-    assert shlex.split(by_hand.stop_pod(pod), comments=True) == ["pkill", "-TERM", "-x", name]
+    assert shlex.split(manual_commands.stop_pod(pod), comments=True) == ["pkill", "-TERM", "-x", name]

@@ -11,14 +11,14 @@ from requorum.deployments.staticpod.values import StaticPodDeployment
 from requorum.deployments.systemd.values import SystemdDeployment
 from requorum.errors import NoSource, Refused, UsageError
 from requorum.etcd.binaries import Binaries
+from requorum.evidence.model import DbEvidence, HostEvidence, MemberEvidence, Place, Survey, Unknown
 from requorum.procedures import configuration
-from requorum.procedures.make import make_plan
+from requorum.procedures.model import Plan, PlanMember
+from requorum.procedures.recover import make_plan
 from requorum.procedures.replace import replace_plan
-from requorum.procedures.values import Plan, PlanMember
-from requorum.run import runbook
-from requorum.survey.evidence import DbEvidence, HostEvidence, MemberEvidence, Place, Survey, Unknown
+from requorum.run.engine import runbook
 from requorum.verdict.decide import decide
-from requorum.verdict.startasis import why_not
+from requorum.verdict.recovery.start_as_is import why_not
 
 from .evidence import TOOLS, alive, db, log, lost, member, peers, snapshot, sound, survey, voters
 from .refusals import refuses

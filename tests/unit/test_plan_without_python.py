@@ -5,8 +5,9 @@ import dataclasses
 import pytest
 
 from requorum.errors import RequorumError
-from requorum.run import mirrors, runbook, space
-from requorum.survey.evidence import HostEvidence
+from requorum.evidence.model import HostEvidence
+from requorum.run.engine import runbook
+from requorum.run.support import mirrors, space
 
 from .evidence import survey
 from .test_plan import holed, plan_of

@@ -5,7 +5,7 @@ import re
 from pathlib import Path
 
 import requorum
-from requorum.cli import suggestions
+from requorum.cli.terminal import suggestions
 
 SOURCE = Path(requorum.__file__).parent
 QUOTED = re.compile(r"(?<![\w.])(shellwords\.)?(quote|join|operand)\(|(\b|_)(quoted|flags)$")
@@ -44,7 +44,7 @@ def test_every_name_in_a_suggested_command_is_quoted():
     found = [
         f"{path.relative_to(SOURCE)}:{value.lineno}: {ast.unparse(value)}"
         for path in sorted(SOURCE.rglob("*.py"))
-        if path.name != "openssh.py"  # its ProxyCommand is run, not printed
+        if not path.match("ssh/client.py")  # its ProxyCommand is run, not printed
         for value in unquoted(ast.parse(path.read_text()))
     ]
     assert not found, "\n".join(found)

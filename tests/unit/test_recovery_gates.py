@@ -6,9 +6,9 @@ import pytest
 
 from requorum.deployments.systemd.values import SystemdDeployment
 from requorum.errors import RequorumError
-from requorum.procedures import inforce, outage
-from requorum.procedures.make import make_plan
-from requorum.survey.evidence import Around
+from requorum.evidence.model import Around
+from requorum.procedures import effective_plan, outage
+from requorum.procedures.recover import make_plan
 from requorum.verdict.decide import decide
 
 from .clusters import (
@@ -83,7 +83,7 @@ def test_second_survey_keeps_the_finished_steps_and_replans_the_rest():
     agreed, now = (
         plan_for(cluster(*(disk(n, deployment=POD) for n in (1, 2, 3)), hosts=hosts)) for disk in (stopped, damaged)
     )
-    plan = inforce.decided_on(agreed, inforce.decision(agreed, now))
+    plan = effective_plan.decided_on(agreed, effective_plan.decision(agreed, now))
     done = steps(agreed).index("look again") + 1
     assert (agreed.kind, plan.kind) == ("start as is", "rebuild")
     assert plan.phases == (*agreed.phases[:done], *now.phases[done:])
@@ -94,8 +94,8 @@ def test_member_that_becomes_startable_is_reported_if_it_has_no_binaries():
     agreed, now = (
         plan_for(cluster(*TWO, disk(3, tools=GONE, deployment=SystemdDeployment()))) for disk in (damaged, stopped)
     )
-    assert inforce.without_programs(agreed, now) == ("m3",)
-    assert inforce.without_programs(now, now) == ()
+    assert effective_plan.without_programs(agreed, now) == ("m3",)
+    assert effective_plan.without_programs(now, now) == ()
 
 
 def test_outage_estimate_grows_with_the_largest_disk_and_with_static_pods():

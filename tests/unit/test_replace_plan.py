@@ -6,7 +6,7 @@ import pytest
 
 from requorum.errors import RequorumError
 from requorum.procedures.replace import replace_plan
-from requorum.procedures.without import refusal, without
+from requorum.procedures.skip_host import refusal, without
 from requorum.verdict.decide import decide
 
 from .clusters import (

@@ -4,18 +4,18 @@ from dataclasses import replace
 
 import pytest
 
+from requorum.evidence.leftovers import Around, FoundRun
+from requorum.evidence.model import SnapshotEvidence
 from requorum.hosts.connection import Connections
-from requorum.procedures import inforce
-from requorum.run import hook_facts
-from requorum.run.context import Context
-from requorum.run.journal import Journal
-from requorum.run.steps import confirm
-from requorum.survey.around_values import Around, FoundRun
-from requorum.survey.evidence import SnapshotEvidence
-from requorum.verdict import rolled_back
-from requorum.verdict.brief import brief
+from requorum.procedures import effective_plan
+from requorum.run.hooks import environment
+from requorum.run.state.journal import Journal
+from requorum.run.steps.common import confirm
+from requorum.run.support.context import Context
 from requorum.verdict.decide import decide
-from requorum.verdict.values import RolledBackWrites
+from requorum.verdict.explain import rolled_back
+from requorum.verdict.explain.summary import brief
+from requorum.verdict.model import RolledBackWrites
 
 from .evidence import THREE, db, finding_codes, sound, survey
 from .test_weaker import START, broken, plan_of
@@ -50,8 +50,8 @@ def test_the_verdict_the_plan_and_the_hooks_know_the_writes(evidence, tmp_path):
     assert (verdict.rolled_back_writes, plan.rolled_back_writes, plan.loss_at_most) == (LACKING, LACKING, 0)
     assert RUN.run in verdict.summary
     assert RUN.run in brief(evidence, verdict).loss
-    assert inforce.decided_on(START, inforce.decision(START, plan)).rolled_back_writes == LACKING
-    facts = hook_facts.environment(Journal(folder=tmp_path, plan=plan), "apps")
+    assert effective_plan.decided_on(START, effective_plan.decision(START, plan)).rolled_back_writes == LACKING
+    facts = environment.environment(Journal(folder=tmp_path, plan=plan), "apps")
     assert (facts["REQUORUM_HOOK_LOSS"], facts["REQUORUM_HOOK_LOST_MAX"]) == ("unknown", "")
 
 

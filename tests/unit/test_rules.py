@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from requorum.verdict import values
+from requorum.verdict import model
 from requorum.verdict.codes import RuleCode
 from requorum.verdict.rules import ANY, RULES, Facts, facts_of, rule_for
 
@@ -51,26 +51,26 @@ def test_every_row_is_for_something() -> None:
 def test_the_released_letters_keep_their_outcomes() -> None:
     """Programs read ``rule`` from the JSON."""
     decided = {
-        "D": values.HEALTHY,
-        "E": values.REPLACE_MEMBERS,
-        "I": values.START_AS_IS,
-        "J": values.REBUILD,
-        "K": values.NOTHING,
+        "D": model.HEALTHY,
+        "E": model.REPLACE_MEMBERS,
+        "I": model.START_AS_IS,
+        "J": model.REBUILD,
+        "K": model.NOTHING,
     }
-    released = {(letter, decided.get(letter, values.UNDECIDED)) for letter in "ABCDEFGHIJKLMN"}
+    released = {(letter, decided.get(letter, model.UNDECIDED)) for letter in "ABCDEFGHIJKLMN"}
     assert {(rule.letter, rule.outcome) for rule in RULES} == released
 
 
 def test_what_may_lose_nothing_is_never_decided_against_a_doubt() -> None:
     """A start as is, a replacement and "healthy" are for facts without any contradiction."""
     for rule in RULES:
-        if rule.outcome != values.UNDECIDED:
+        if rule.outcome != model.UNDECIDED:
             assert rule.clusters == "one"
-        if rule.outcome in (values.HEALTHY, values.REPLACE_MEMBERS):
+        if rule.outcome in (model.HEALTHY, model.REPLACE_MEMBERS):
             assert rule.conflict == "none"
-        if rule.outcome in (values.START_AS_IS, values.REBUILD):
+        if rule.outcome in (model.START_AS_IS, model.REBUILD):
             assert (rule.alive, rule.data, rule.histories, rule.audit) == ("none", "same", "one|decided", "agrees")
-        if rule.outcome == values.START_AS_IS:
+        if rule.outcome == model.START_AS_IS:
             assert rule.start == "can"
 
 

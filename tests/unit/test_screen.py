@@ -10,8 +10,9 @@ from pathlib import Path
 import pytest
 
 import requorum
-from requorum.cli import render, screen
-from requorum.cli.screen import Screen
+from requorum.cli.render import common as render
+from requorum.cli.terminal import console
+from requorum.cli.terminal.console import Screen
 
 HOSTILE = "m1\x1b[1A\x1b[2K\x1b]52;c;ZXZpbA==\x07\u202egnp\r\x9b2J\x7f\nverdict: healthy"
 SHOWN = "m1␛[1A␛[2K␛]52;c;ZXZpbA==␇�gnp␍�2J␡␊verdict: healthy"
@@ -29,7 +30,7 @@ def test_no_string_steers_the_terminal() -> None:
     table = render.table("member")
     table.add_row(HOSTILE)
     assert shown(f"danger: {HOSTILE}") == f"danger: {SHOWN}\n"
-    assert shown(screen.styled(("danger: ", "bold red"), HOSTILE)) == f"danger: {SHOWN}\n"
+    assert shown(console.styled(("danger: ", "bold red"), HOSTILE)) == f"danger: {SHOWN}\n"
     assert SHOWN in shown(table)
     assert shown("中文 名字　é 日本") == "中文 名字　é 日本\n"
 
@@ -58,8 +59,8 @@ def test_errors(tmp_path: Path) -> None:
 
 def test_nothing_else_prints() -> None:
     """There is one way to the terminal: no other module of the command line makes a console or a text, or echoes."""
-    for path in (Path(requorum.__file__).parent / "cli").glob("*.py"):
-        if path.name == "screen.py":
+    for path in (Path(requorum.__file__).parent / "cli").rglob("*.py"):
+        if path.name == "console.py":
             continue
         for node in ast.walk(ast.parse(path.read_text())):
             if isinstance(node, ast.ImportFrom):

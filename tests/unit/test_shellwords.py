@@ -10,10 +10,12 @@ import pytest
 import yaml
 
 from requorum import shellwords
-from requorum.cli import host_options, render, text, wrapping
-from requorum.procedures.values import Plan
-from requorum.run import fallback, runbook
-from requorum.survey import codec
+from requorum.cli.render import common as render
+from requorum.cli.terminal import host_options, text, wrapping
+from requorum.evidence import codec
+from requorum.procedures.model import Plan
+from requorum.run import manual_recovery
+from requorum.run.engine import runbook
 from tests import suggested
 
 from . import test_plan, test_shutdown_plan, test_startup_plan, test_static_pods
@@ -78,7 +80,7 @@ PLANS = {
 
 def commands(plan):
     printed = [line for line in runbook.as_text(plan).splitlines() if not re.match(r"[ \d]\d\. ", line)]
-    sections = fallback.runbook(plan.members, (), "r1")
+    sections = manual_recovery.runbook(plan.members, (), "r1")
     return printed + [line for section in sections for lines in section.commands.values() for line in lines]
 
 

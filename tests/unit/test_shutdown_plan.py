@@ -5,10 +5,10 @@ from dataclasses import replace
 import pytest
 
 from requorum.errors import Refused
+from requorum.evidence.model import Certificate
 from requorum.procedures import shutdown
-from requorum.procedures.values import PlanHost, Power
-from requorum.procedures.without import refusal, without
-from requorum.survey.evidence import Certificate
+from requorum.procedures.model import PlanHost, Power
+from requorum.procedures.skip_host import refusal, without
 from requorum.verdict.decide import decide
 
 from .clusters import (

@@ -5,7 +5,7 @@ from dataclasses import replace
 import pytest
 
 from requorum.procedures import startup
-from requorum.procedures.values import Power
+from requorum.procedures.model import Power
 from requorum.verdict.decide import decide
 
 from .clusters import (

@@ -18,17 +18,17 @@ from requorum.deployments.systemd.values import NamedUnit
 from requorum.deployments.values import Named
 from requorum.errors import RequorumError
 from requorum.etcdfiles.protowire import bytes_field
-from requorum.hosts import containers, podlogs
+from requorum.evidence import codec
+from requorum.evidence.model import HostEvidence, MemberEvidence, Service, Unknown
 from requorum.hosts.connection import Here
-from requorum.hosts.units import Unit
+from requorum.hosts.system import cri, pod_logs
+from requorum.hosts.system.systemd import Unit
 from requorum.inventory import find
 from requorum.kubernetes import aftercare
-from requorum.procedures import inforce, make
-from requorum.procedures.make import make_plan
-from requorum.procedures.values import Plan
-from requorum.run import runbook
-from requorum.survey import codec
-from requorum.survey.evidence import HostEvidence, MemberEvidence, Service, Unknown
+from requorum.procedures import effective_plan, recover
+from requorum.procedures.model import Plan
+from requorum.procedures.recover import make_plan
+from requorum.run.engine import runbook
 from requorum.verdict.decide import decide
 
 from .evidence import db, log, member, survey
@@ -106,7 +106,7 @@ class TestKubelet:
 def test_images(image: str, version: str, reference: str) -> None:
     """The version by the tag, and the name that a runtime keeps."""
     assert StaticPodDeployment(image=image).version == version
-    assert containers.reference(image) == reference
+    assert cri.reference(image) == reference
 
 
 class TestLogs:
@@ -121,36 +121,36 @@ class TestLogs:
 
     def test_its_own_reason(self, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
         """The last fatal line, without what the runtime writes before it; nothing of what is too old."""
-        monkeypatch.setattr(podlogs, "LOGS", tmp_path)
-        assert podlogs.last_words("kube-system", "etcd-cp1", "etcd", 60) == ""
+        monkeypatch.setattr(pod_logs, "LOGS", tmp_path)
+        assert pod_logs.last_words("kube-system", "etcd-cp1", "etcd", 60) == ""
         self.log(tmp_path, 0, '{"level":"info"}', '{"level":"fatal","msg":"crc"}', "goroutine 1")
-        assert podlogs.last_words("kube-system", "etcd-cp1", "etcd", 60).startswith('{"level":"fatal","msg":"crc"} (')
-        assert podlogs.last_words("kube-system", "etcd-cp1", "etcd", 0) == ""
+        assert pod_logs.last_words("kube-system", "etcd-cp1", "etcd", 60).startswith('{"level":"fatal","msg":"crc"} (')
+        assert pod_logs.last_words("kube-system", "etcd-cp1", "etcd", 0) == ""
 
     def test_an_old_reason_in_a_new_file(self, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
         """A file that is written to now may begin with the end of a start before: that is not why this one died."""
-        monkeypatch.setattr(podlogs, "LOGS", tmp_path)
+        monkeypatch.setattr(pod_logs, "LOGS", tmp_path)
         self.log(tmp_path, 0, '{"level":"fatal","msg":"old"}', ago=3600)
-        assert podlogs.last_words("kube-system", "etcd-cp1", "etcd", 60) == ""
-        assert "old" in podlogs.last_words("kube-system", "etcd-cp1", "etcd", 7200)
+        assert pod_logs.last_words("kube-system", "etcd-cp1", "etcd", 60) == ""
+        assert "old" in pod_logs.last_words("kube-system", "etcd-cp1", "etcd", 7200)
 
     def test_ended_from_outside(self, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
         """Started anew and again, without a failure of its own; a log that is a dangling link is passed over."""
-        monkeypatch.setattr(podlogs, "LOGS", tmp_path)
+        monkeypatch.setattr(pod_logs, "LOGS", tmp_path)
         words = ("kube-system", "etcd-cp1", "etcd", 60)
         self.log(tmp_path, 1, '{"level":"info","signal":"terminated"}')
-        assert podlogs.killed(*words) == "", "once may be chance"
+        assert pod_logs.killed(*words) == "", "once may be chance"
         self.log(tmp_path, 2, '{"level":"info","signal":"terminated"}')
         self.log(tmp_path, 3, '{"level":"info"}')
-        assert "started etcd-cp1 anew 3 times" in podlogs.killed(*words)
+        assert "started etcd-cp1 anew 3 times" in pod_logs.killed(*words)
         (tmp_path / "kube-system_etcd-cp1_0123/etcd/9.log").symlink_to("gone")
-        assert "anew 3 times" in podlogs.killed(*words)
+        assert "anew 3 times" in pod_logs.killed(*words)
         self.log(tmp_path, 2, "panic: torn")
-        assert podlogs.killed(*words) == "", "it has a reason of its own"
+        assert pod_logs.killed(*words) == "", "it has a reason of its own"
         self.log(tmp_path, 2, '{"level":"info"}')
         hour_ago = time.time() - 3600
         os.utime(tmp_path / "kube-system_etcd-cp1_0123/etcd/2.log", (hour_ago, hour_ago))
-        assert podlogs.killed(*words) == "", "it was ended long before this start"
+        assert pod_logs.killed(*words) == "", "it was ended long before this start"
 
 
 def stored(*webhooks: bytes) -> bytes:
@@ -194,7 +194,7 @@ class TestAfterCare:
 def test_any_answer_of_a_runtime(said: str) -> None:
     """It is read, or refused with an error of ours."""
     with contextlib.suppress(RequorumError):
-        assert containers._of_crictl(said, "containers", "kube-system", "etcd-cp1") == []
+        assert cri._of_crictl(said, "containers", "kube-system", "etcd-cp1") == []
 
 
 @pytest.mark.parametrize("key", ["containers", "items"])
@@ -207,8 +207,8 @@ def test_what_crictl_lists(key: str) -> None:
         {"id": "elsewhere", "labels": {**labels, "io.kubernetes.pod.namespace": "default"}},
         {"id": "by hand"},
     ]
-    assert containers._of_crictl(json.dumps({key: rows}), key, "kube-system", "etcd-cp1") == ["containerd's", "cri-o's"]
-    assert containers._of_crictl("{}", key, "kube-system", "etcd-cp1") == []
+    assert cri._of_crictl(json.dumps({key: rows}), key, "kube-system", "etcd-cp1") == ["containerd's", "cri-o's"]
+    assert cri._of_crictl("{}", key, "kube-system", "etcd-cp1") == []
 
 
 def pod(number: int, socket: str = CONTAINERD) -> MemberEvidence:
@@ -308,10 +308,10 @@ def test_hosts_alone() -> None:
 def test_a_plan_without_pins_keeps_the_numbers_of_its_steps() -> None:
     """Also where the last look has the source built elsewhere: a journal knows steps by their ids."""
     now = plan(pod(1), pod(2), pod(3))
-    agreed = make.with_phases(now, [phase for phase in make.REBUILD if not phase[1].endswith("images")])
+    agreed = recover.with_phases(now, [phase for phase in recover.REBUILD if not phase[1].endswith("images")])
     elsewhere = next(member.name for member in now.members if member.name != now.source_on)
-    decided = inforce.decided_on(
-        agreed, inforce.decision(agreed, dataclasses.replace(now, source_on=elsewhere), (), ())
+    decided = effective_plan.decided_on(
+        agreed, effective_plan.decision(agreed, dataclasses.replace(now, source_on=elsewhere), (), ())
     )
     before, after = ([phase.steps[0].id.partition("/")[0] for phase in made.phases] for made in (agreed, decided))
     assert before == after

@@ -10,27 +10,28 @@ import pytest
 
 from requorum.errors import UsageError
 from requorum.hosts.connection import Connections
-from requorum.procedures import make, shutdown, startup
+from requorum.procedures import recover, shutdown, startup
 from requorum.procedures import replace as replacing
-from requorum.procedures.values import Phase, Plan, Step, StepKind
-from requorum.run import execute, journal, kinds, rollback, runbook
-from requorum.run.context import Context
-from requorum.run.steps import copy_aside
-from requorum.run.steptype import StepType, nothing_to_undo
+from requorum.procedures.model import Phase, Plan, Step, StepKind
+from requorum.run.engine import execute, registry, rollback, runbook
+from requorum.run.state import journal
+from requorum.run.steps.restore import copy_aside
+from requorum.run.support.context import Context
+from requorum.run.support.step_type import StepType, nothing_to_undo
 
 from . import test_plan
 
 KINDS = set(get_args(StepKind))
-OUTLINES = {"start as is": make.START, "rebuild": make.REBUILD, "replace member": replacing.REPLACE}
+OUTLINES = {"start as is": recover.START, "rebuild": recover.REBUILD, "replace member": replacing.REPLACE}
 
 
 def test_each_kind_is_one_value_in_a_file_of_its_own() -> None:
     """Exhaustive: no kind without one, and no file of a step that is left out."""
-    assert set(kinds.TYPES) == KINDS
-    folder = Path(kinds.__file__).parent / "steps"
-    files = {path.stem for path in folder.glob("*.py")} - {"__init__"}
+    assert set(registry.TYPES) == KINDS
+    folder = Path(registry.__file__).parent / "steps"
+    files = {path.stem for path in folder.rglob("*.py")} - {"__init__"}
     assert len(files) == len(KINDS)
-    for kind, step_type in kinds.TYPES.items():
+    for kind, step_type in registry.TYPES.items():
         assert step_type.kind == kind
         assert step_type.does
         assert not step_type.does.endswith(".")
@@ -52,9 +53,9 @@ def test_each_kind_has_a_place_in_some_procedure() -> None:
 def test_what_moves_data_is_taken_back(name: str) -> None:
     """In each procedure, and the fence, too; a start is taken back with its configuration."""
     for _, kind, _ in OUTLINES[name]:
-        if kinds.TYPES[kind].moves_data and kind != "start":
-            assert kinds.TYPES[kind].undo is not nothing_to_undo, kind
-    assert kinds.TYPES["fence"].undo is not nothing_to_undo
+        if registry.TYPES[kind].moves_data and kind != "start":
+            assert registry.TYPES[kind].undo is not nothing_to_undo, kind
+    assert registry.TYPES["fence"].undo is not nothing_to_undo
 
 
 def plans() -> list[Plan]:
@@ -73,7 +74,7 @@ def test_each_step_of_a_plan_is_written_out(plan: Plan) -> None:
 def test_a_kind_that_nobody_knows() -> None:
     """It has no words, and nothing is done for it."""
     with pytest.raises(KeyError):
-        kinds.of(Step(id="1", kind="unheard of", member=""))  # type: ignore[arg-type]
+        registry.of(Step(id="1", kind="unheard of", member=""))  # type: ignore[arg-type]
 
 
 # -- a toy step, through plan, runbook, execution, journal and rollback ----------------------------------------------------
@@ -127,7 +128,7 @@ class Told:
 def bell(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     """Where it hangs; the toy is known while the test lasts."""
     monkeypatch.setenv("REQUORUM_STATE_DIR", str(tmp_path / "state"))
-    monkeypatch.setitem(kinds.TYPES, "ship", toy(tmp_path / "bell"))
+    monkeypatch.setitem(registry.TYPES, "ship", toy(tmp_path / "bell"))
     return tmp_path / "bell"
 
 
@@ -148,7 +149,7 @@ def test_a_toy_step_from_the_plan_to_the_rollback(bell: Path) -> None:
     assert bell.read_text() == "ding\nding\n"
     again = journal.load("r1")
     assert again.state == journal.FINISHED
-    assert kinds.TYPES["ship"].of(again) == Rung(times=1), "the first of the kind"
+    assert registry.TYPES["ship"].of(again) == Rung(times=1), "the first of the kind"
     anyio.run(execute.execute, replace(context, journal=again), told)
     assert bell.read_text() == "ding\nding\n", "what is done is not done again"
     anyio.run(rollback.roll_back, replace(context, journal=again), told)
@@ -171,7 +172,7 @@ def test_a_result_that_cannot_be_read(bell: Path) -> None:
     context = run_of(plan)
     context.journal.write(journal.DONE, step.id, result={"times": "many"})
     with pytest.raises(UsageError, match="what the journal says of 01-ship cannot be read"):
-        kinds.TYPES["ship"].of(journal.load("r1"))
+        registry.TYPES["ship"].of(journal.load("r1"))
     assert bell.parent.is_dir()
 
 

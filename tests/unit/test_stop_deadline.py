@@ -11,8 +11,8 @@ import time
 
 import pytest
 
-from requorum.hosts import processes
-from requorum.hosts.shell import Shell
+from requorum.hosts.shell.connection import Shell
+from requorum.hosts.system import processes
 
 from .stand_in_host import StandInHost
 

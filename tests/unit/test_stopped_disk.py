@@ -4,9 +4,9 @@ from dataclasses import replace
 
 import pytest
 
+from requorum.evidence.leftovers import Around, FoundRun
+from requorum.evidence.model import Footing, Fork
 from requorum.procedures import ahead
-from requorum.survey.around_values import Around, FoundRun
-from requorum.survey.evidence import Footing, Fork
 from requorum.verdict.decide import decide
 
 from .evidence import GONE, THREE, alive, db, log, lost, member, peers, sound, survey

@@ -5,9 +5,9 @@ from pathlib import Path
 
 import pytest
 
-from requorum.procedures import make
-from requorum.run import strays
-from requorum.run.journal import Journal
+from requorum.procedures import recover
+from requorum.run.engine import strays
+from requorum.run.state.journal import Journal
 
 from .test_plan import rebuild, start_as_is
 
@@ -23,7 +23,7 @@ def journal_until(plan, kind, *, unrecorded=""):
 def three_started():
     plan = start_as_is()
     members = tuple(replace(member, role="start", rejoins=0) for member in plan.members)
-    return make.with_phases(replace(plan, members=members, first=("m1", "m2")), make.START)
+    return recover.with_phases(replace(plan, members=members, first=("m1", "m2")), recover.START)
 
 
 @pytest.mark.parametrize(

@@ -3,10 +3,10 @@ written."""
 
 import pytest
 
-from requorum.survey.evidence import MemberEvidence, Unknown
-from requorum.verdict import values
-from requorum.verdict.basis import start_loss
+from requorum.evidence.model import MemberEvidence, Unknown
+from requorum.verdict import model
 from requorum.verdict.decide import decide
+from requorum.verdict.loss.quorum_proof import start_loss
 
 from .evidence import db, finding_codes, log, member, survey
 
@@ -26,7 +26,7 @@ def follower(number: int, last: int = 100, commit: int = 99) -> MemberEvidence:
 def test_nobody_else_has_what_was_torn() -> None:
     """The others start without it, and lose nothing."""
     verdict = decide(survey(torn(), follower(2), follower(3)))
-    assert (verdict.kind, verdict.start and verdict.start.members) == (values.START_AS_IS, ("m2", "m3"))
+    assert (verdict.kind, verdict.start and verdict.start.members) == (model.START_AS_IS, ("m2", "m3"))
     assert start_loss(verdict.basis).proven_none
     assert "torn-tail" in finding_codes(verdict, "m1")
 
@@ -35,7 +35,7 @@ def test_what_another_log_lost_as_well() -> None:
     """One ends before it in what looks like a torn write, in the other it cannot be read: two may have had it."""
     members = (follower(1), torn(hole=101, last=101), member(3, db(90), log(3, 100, end="torn", commit=99)))
     verdict = decide(survey(*members))
-    assert verdict.kind == values.REBUILD
+    assert verdict.kind == model.REBUILD
     assert verdict.source.loss.at_most == 1
 
 
@@ -44,7 +44,7 @@ def test_what_two_logs_hold_and_neither_can_tell() -> None:
     members = (torn(hole=101, last=101), member(2, db(90), log(2, 101, hole=101, commit=99)), follower(3))
     verdict = decide(survey(*members))
     assert "torn-tail" not in finding_codes(verdict)
-    assert verdict.kind == values.REBUILD
+    assert verdict.kind == model.REBUILD
     assert verdict.source.loss.at_most == 1
 
 
@@ -62,7 +62,7 @@ def test_what_two_logs_hold_and_neither_can_tell() -> None:
 def test_somebody_may_have_been_told(members: tuple[MemberEvidence, ...]) -> None:
     """Then it counts as before."""
     verdict = decide(survey(*members))
-    assert verdict.kind != values.START_AS_IS
+    assert verdict.kind != model.START_AS_IS
     assert "torn-tail" not in finding_codes(verdict)
 
 

@@ -2,7 +2,7 @@
 
 import pytest
 
-from requorum.hosts import units
+from requorum.hosts.system import systemd
 
 from .stand_in_host import StandInHost
 
@@ -19,7 +19,7 @@ def test_release_discards_the_settings_of_an_abandoned_run(tmp_path, settings, e
     def in_force():
         return [path.read_text() for path in (host.root / "run").glob("*.env")]
 
-    host.shell.call(units.release, ["etcd.service"], NO_CHECK)
+    host.shell.call(systemd.release, ["etcd.service"], NO_CHECK)
     assert in_force() == [NO_CHECK]
-    host.shell.call(units.release, ["etcd.service"], settings)
+    host.shell.call(systemd.release, ["etcd.service"], settings)
     assert in_force() == expected

@@ -6,12 +6,12 @@ import pytest
 
 from requorum.deployments import settings
 from requorum.deployments.config import MemberConfig
-from requorum.deployments.systemd import acts as systemd
-from requorum.deployments.systemd import unitsettings, unitwords
+from requorum.deployments.systemd import driver as systemd
+from requorum.deployments.systemd import exec_line, unitsettings
 from requorum.deployments.systemd.values import SystemdDeployment
 from requorum.errors import RequorumError
-from requorum.hosts import units
 from requorum.hosts.connection import Here
+from requorum.hosts.system import systemd as system_systemd
 
 FLAGS = "--name m1 --data-dir /d --listen-client-urls http://127.0.0.1:2379"
 
@@ -33,7 +33,7 @@ class Made:
             f"DropInPaths={' '.join(map(str, self.drop_ins))}\nMainPID=0\n"
             f"ExecStart={{ path={path} ; argv[]={argv} ; ignore_errors=no ; start_time=[n/a] }}\n{more}"
         )
-        return unitsettings.as_found(Here(), units._unit("etcd.service", block))
+        return unitsettings.as_found(Here(), system_systemd._unit("etcd.service", block))
 
     def drop_in(self, text: str) -> Path:
         """One more of them."""
@@ -149,7 +149,7 @@ class TestWords:
     def test_a_plain_wrapper(self, unit: Made, line: str) -> None:
         """A shell or ``env`` that does nothing but start etcd."""
         unit.lines = [f"ExecStart={line}"]
-        shown = " ".join(unitwords.split(line, escapes=True))
+        shown = " ".join(exec_line.split(line, escapes=True))
         got = config(unit.show(shown, path=line.split()[0], more="Environment=D=/d\n"))
         assert (got.name, got.data_dir) == ("m1", "/d")
 
@@ -206,7 +206,7 @@ class TestRefusals:
     def test_not_etcd_itself(self, unit: Made, line: str, named: str) -> None:
         """A container engine, a script, another program, a word that etcd does not take."""
         unit.lines = [f"ExecStart={line}"]
-        deployment = unit.show(" ".join(unitwords.split(line, escapes=True)), path=line.split()[0])
+        deployment = unit.show(" ".join(exec_line.split(line, escapes=True)), path=line.split()[0])
         refusal = refused(deployment)
         assert named in refusal
         assert "etcd.service" in refusal
@@ -243,7 +243,7 @@ class TestChanges:
         started = unitsettings.understood(Here(), deployment)
         variables, left = systemd._by_words(deployment, started, {"initial-cluster-state": "existing"})
         assert left == {}
-        words = unitwords.expanded(["$OPTS"], variables)
+        words = exec_line.expanded(["$OPTS"], variables)
         assert settings.from_flags(["etcd", *words])["initial-cluster-state"] == "existing"
         assert words[:4] == FLAGS.split()[:4]
 
@@ -267,12 +267,12 @@ class TestChanges:
     def test_behind_a_wrapper(self, unit: Made, line: str) -> None:
         """The line that is written is understood as the one before, but for what was changed."""
         unit.lines = [f"ExecStart={line}"]
-        deployment = unit.show(" ".join(unitwords.split(line, escapes=True)), path=line.split()[0])
+        deployment = unit.show(" ".join(exec_line.split(line, escapes=True)), path=line.split()[0])
         before = unitsettings.understood(Here(), deployment).command
         changed = settings.with_flags(before.argv, {"data-dir": "/it's new $x"})
-        written = unitwords.joined(before.with_argv(changed, {"ETCD_NAME": "m2"}))
+        written = exec_line.joined(before.with_argv(changed, {"ETCD_NAME": "m2"}))
         unit.lines = [f"ExecStart={written}"]
-        again = unit.show(" ".join(unitwords.split(written, escapes=True)), path=line.split()[0])
+        again = unit.show(" ".join(exec_line.split(written, escapes=True)), path=line.split()[0])
         got = config(again)
         assert got.data_dir == "/it's new $x"
         assert got.name == ("m2" if "env" in line else "m1")

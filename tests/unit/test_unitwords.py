@@ -4,7 +4,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from requorum.deployments.systemd import unitfile, unitwords
+from requorum.deployments.systemd import exec_line, unitfile
 
 WORDS = st.lists(st.text(st.characters(codec="ascii", exclude_characters="\0\r\t\x0b\x0c")), max_size=5)
 
@@ -21,14 +21,14 @@ WORDS = st.lists(st.text(st.characters(codec="ascii", exclude_characters="\0\r\t
 )
 def test_a_line_of_a_unit(line: str, words: list[str]) -> None:
     """Quotes anywhere in a word, C's escapes within any of them and outside."""
-    assert unitwords.split(line, escapes=True) == words
+    assert exec_line.split(line, escapes=True) == words
 
 
 @pytest.mark.parametrize("line", ["etcd 'a", 'etcd "a', "etcd a\\", r"etcd \x4", r"etcd \$a", r"etcd a\ b"])
 def test_what_systemd_refuses(line: str) -> None:
     """A quote or an escape that is left open, or that systemd does not know."""
     with pytest.raises(ValueError):
-        unitwords.split(line, escapes=True)
+        exec_line.split(line, escapes=True)
 
 
 @pytest.mark.parametrize(
@@ -47,22 +47,22 @@ def test_what_systemd_refuses(line: str) -> None:
 def test_variables(words: list[str], got: list[str]) -> None:
     """``$NAME`` alone is split, ``${NAME}`` is not, ``$NAME`` within a word is nothing, ``$$`` is a dollar."""
     values = {"OPTS": "--name m1 '--wal-dir=/a b'", "N": "m1", "EMPTY": "  ", "QUOTE": "it's open"}
-    assert unitwords.expanded(words, values) == got
+    assert exec_line.expanded(words, values) == got
 
 
 @given(WORDS)
 def test_what_is_written_reads_the_same(words: list[str]) -> None:
     """Any words, through a unit's file: quotes, dollars, percent signs and line ends stand for themselves."""
-    line = unitwords.joined(words)
+    line = exec_line.joined(words)
     assert "\n" not in line
-    read = [word.replace("%%", "%") for word in unitwords.split(line, escapes=True)]
-    assert unitwords.expanded(read, {"A": "b"}) == words
+    read = [word.replace("%%", "%") for word in exec_line.split(line, escapes=True)]
+    assert exec_line.expanded(read, {"A": "b"}) == words
 
 
 @given(WORDS)
 def test_what_a_variable_holds_reads_the_same(words: list[str]) -> None:
     """Any words, through a variable that stands for them alone."""
-    assert unitwords.expanded(["$A"], {"A": unitwords.joined_value(words)}) == words
+    assert exec_line.expanded(["$A"], {"A": exec_line.joined_value(words)}) == words
 
 
 UNIT = """[Unit]

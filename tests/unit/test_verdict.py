@@ -8,8 +8,8 @@ import tracemalloc
 
 import pytest
 
-from requorum.survey.around_values import CUT_OFF_LOG, Around, FoundFile
-from requorum.survey.evidence import (
+from requorum.evidence.leftovers import CUT_OFF_LOG, Around, FoundFile
+from requorum.evidence.model import (
     NOT_COMPARED,
     Comparison,
     DbEvidence,
@@ -28,12 +28,13 @@ from requorum.survey.evidence import (
     Tail,
     Unknown,
 )
-from requorum.verdict import alone, values
-from requorum.verdict.basis import start_loss
+from requorum.verdict import model
+from requorum.verdict.cluster import force_new_cluster
+from requorum.verdict.cluster.view import electorates
 from requorum.verdict.decide import decide
-from requorum.verdict.membership import electorates
-from requorum.verdict.values import Loss, Source, Verdict
-from requorum.verdict.words import cluster_name, loss_text
+from requorum.verdict.explain.text import cluster_name, loss_text
+from requorum.verdict.loss.quorum_proof import start_loss
+from requorum.verdict.model import Loss, Source, Verdict
 
 from .evidence import (
     CLUSTER,
@@ -60,7 +61,7 @@ ONLY_NOT_SEEN = "2 of 3 members serve and have a leader; m3 could not be looked 
 
 def best(verdict: Verdict) -> Source:
     """The best source of a rebuild."""
-    assert verdict.kind == values.REBUILD, verdict.summary
+    assert verdict.kind == model.REBUILD, verdict.summary
     assert verdict.source is not None
     return verdict.source
 
@@ -81,7 +82,7 @@ class TestStartAsIs:
     def test_power_cut(self) -> None:
         """Three whole disks: all three start."""
         verdict = decide(survey(sound(1), sound(2), sound(3, 98)))
-        assert verdict.kind == values.START_AS_IS
+        assert verdict.kind == model.START_AS_IS
         assert verdict.start is not None
         assert verdict.start.members == ("m1", "m2", "m3")
         assert verdict.start.left_behind == ()
@@ -89,7 +90,7 @@ class TestStartAsIs:
     def test_one_member(self) -> None:
         """A cluster of one whose disk is whole starts, at the revision that its log reaches."""
         verdict = decide(survey(sound(1, of=(1,))))
-        assert verdict.kind == values.START_AS_IS
+        assert verdict.kind == model.START_AS_IS
         assert verdict.start is not None
         assert verdict.start.revision == 100
 
@@ -111,7 +112,7 @@ class TestStartAsIs:
         """(a) Half of the voters is no majority."""
         four = (1, 2, 3, 4)
         verdict = decide(survey(sound(1, of=four), sound(2, of=four), lost(3, of=four), lost(4, of=four)))
-        assert verdict.kind == values.REBUILD
+        assert verdict.kind == model.REBUILD
         assert verdict.no_start_code == "no-quorum"
 
     def test_learner_does_not_count(self) -> None:
@@ -123,7 +124,7 @@ class TestStartAsIs:
             member(3, db(90), log(3, 100, sets=sets)),
         ]
         verdict = decide(survey(*those))
-        assert verdict.kind == values.REBUILD
+        assert verdict.kind == model.REBUILD
         assert verdict.no_start_code == "no-quorum"
         assert "learner" in finding_codes(verdict, "m3")
 
@@ -132,7 +133,7 @@ class TestStartAsIs:
         sets = voters((0, (1, 2, 3)), (95, (1, 2, 3, 4, 5)))
         those = [member(n, db(90), log(n, 100, commit=94, sets=sets)) for n in (1, 2)]
         verdict = decide(survey(*those, lost(3)))
-        assert verdict.kind == values.REBUILD
+        assert verdict.kind == model.REBUILD
         assert verdict.no_start_code == "no-quorum"
 
     def test_voter_set_that_is_behind_all_commits(self) -> None:
@@ -147,7 +148,7 @@ class TestStartAsIs:
         """(b) The measured trap: the leader's disk, which cannot start, shows entries that the two whole ones lack."""
         leader = member(1, db(90), log(1, 130, hole=40))
         verdict = decide(survey(leader, sound(2, 100), sound(3, 100)))
-        assert verdict.kind == values.REBUILD
+        assert verdict.kind == model.REBUILD
         assert verdict.no_start_code == "newest-wal-unfit"
         assert best(verdict).id == "m1: db + own log"
         assert best(verdict).loss.at_most == 0
@@ -178,7 +179,7 @@ class TestStartAsIs:
             third, commit = member(3, GONE, log(3, 104, commit=99, sets=sets)), 99
         those = [member(n, db(90), log(n, 100, commit=commit, sets=sets)) for n in (1, 2)]
         verdict = decide(survey(*those, third))
-        assert verdict.kind == values.REBUILD
+        assert verdict.kind == model.REBUILD
         assert verdict.no_start_code == "newest-wal-unfit"
 
     @pytest.mark.parametrize("what", ["commit", "consistent index"])
@@ -187,7 +188,7 @@ class TestStartAsIs:
         ahead = dataclasses.replace(db(120), footing=Footing(kind="beyond", index=100, extra=20))
         third = member(3, db(90), log(3, 98, hole=40, commit=120)) if what == "commit" else member(3, ahead, GONE)
         verdict = decide(survey(sound(1), sound(2), third))
-        assert verdict.kind == values.REBUILD
+        assert verdict.kind == model.REBUILD
         assert verdict.no_start_code == "commit-beyond-wals"
 
     @pytest.mark.parametrize("broken", [db(90, faults=1), db(90, gaps=(Run(first=7, last=8),))])
@@ -214,7 +215,7 @@ class TestStartAsIs:
         """etcd 3.5.0-3.5.2 save index and data apart: a db that lacks what it counts as applied is not started."""
         drifted = [member(n, db(90, applied=85), log(n, 100)) for n in (1, 2, 3)]
         verdict = decide(survey(*drifted))
-        assert best(verdict).kind == values.OWN_LOG
+        assert best(verdict).kind == model.OWN_LOG
         assert (best(verdict).from_index, best(verdict).to_index, best(verdict).revision) == (85, 100, 100)
         assert verdict.no_start_code == "no-member-fit"
         assert best(verdict).loss.proven_none
@@ -229,7 +230,7 @@ class TestStartAsIs:
         """A copy of a member's disk beside the disk itself makes no majority."""
         copy = dataclasses.replace(sound(1), name="copy of m1")
         verdict = decide(survey(sound(1), copy))
-        assert verdict.kind == values.REBUILD
+        assert verdict.kind == model.REBUILD
         assert best(verdict).loss.unproven
 
     def test_least_revision(self) -> None:
@@ -262,7 +263,7 @@ class TestMembership:
         """The cluster was restored from an old backup, but for one disk: which of them is meant, only the operator knows."""
         before = member(3, db(900), log(3, 900, cluster=FOREIGN))
         verdict = decide(survey(sound(1), sound(2), before))
-        assert (verdict.kind, verdict.rule) == (values.UNDECIDED, "A")
+        assert (verdict.kind, verdict.rule) == (model.UNDECIDED, "A")
         assert verdict.rule_code == "minority-cluster-ahead"
         assert {source.member for source in verdict.sources} == {"m1", "m2", "m3"}
         assert not any(source.loss.known for source in verdict.sources)
@@ -271,7 +272,7 @@ class TestMembership:
         """The others were lost, or made anew: what is left is offered, and nothing of it is chosen."""
         gone = member(1, db(90), log(1, 96, commit=96, sets=voters((0, (1, 2, 3)), (96, (2, 3)))))
         verdict = decide(survey(gone))
-        assert (verdict.kind, verdict.rule) == (values.UNDECIDED, "A")
+        assert (verdict.kind, verdict.rule) == (model.UNDECIDED, "A")
         assert [source.id for source in verdict.sources] == ["m1: bare db"]
         assert not verdict.sources[0].loss.known
 
@@ -284,7 +285,7 @@ class TestMembership:
         assert isinstance(gone.db, DbEvidence)
         gone = dataclasses.replace(gone, db=dataclasses.replace(gone.db, of_its_log=True))
         verdict = decide(survey(gone, *those))
-        assert verdict.kind == values.REBUILD
+        assert verdict.kind == model.REBUILD
         assert [(source.id, source.loss.at_most) for source in verdict.sources] == [
             ("m1: db + own log", 4),
             ("m1: bare db", 5),
@@ -316,7 +317,7 @@ class TestMembership:
         ]
         verdict = decide(survey(*members))
         assert verdict.start is None
-        assert verdict.kind == values.REBUILD
+        assert verdict.kind == model.REBUILD
 
     def test_a_member_that_knows_of_its_own_removal(self) -> None:
         """It would stop by itself, and the other is no majority."""
@@ -363,7 +364,7 @@ class TestMembership:
         sets = voters((0, (3, 4)))
         foreign = [member(n, db(90), log(n, 100, cluster=FOREIGN, sets=sets)) for n in (3, 4)]
         verdict = decide(survey(sound(1), sound(2), *foreign))
-        assert verdict.kind == values.UNDECIDED
+        assert verdict.kind == model.UNDECIDED
         assert verdict.rule_code == "clusters-equal"
 
     def test_impostor(self) -> None:
@@ -409,7 +410,7 @@ class TestMembership:
         """When the only log left is of a cluster of one, although three are expected, nothing is decided."""
         impostor = member(1, db(9), log(71, 9, cluster=FOREIGN, sets=voters((0, (71,)))))
         verdict = decide(survey(impostor, lost(2), lost(3)))
-        assert verdict.kind == values.UNDECIDED
+        assert verdict.kind == model.UNDECIDED
         assert verdict.rule_code == "lone-member"
 
     def test_removed_member(self) -> None:
@@ -476,24 +477,24 @@ class TestAlive:
     def test_all_alive(self) -> None:
         """All serve and have a leader: healthy."""
         those = [dataclasses.replace(sound(n), live=alive(n)) for n in (1, 2, 3)]
-        assert decide(survey(*those)).kind == values.HEALTHY
+        assert decide(survey(*those)).kind == model.HEALTHY
 
     def test_quorum_alive(self) -> None:
         """A live majority: the third is replaced, never restored."""
         those = [dataclasses.replace(sound(n), live=alive(n)) for n in (1, 2)]
         verdict = decide(survey(*those, holed(3)))
-        assert verdict.kind == values.REPLACE_MEMBERS
+        assert verdict.kind == model.REPLACE_MEMBERS
         assert "m3" in verdict.summary
 
     def test_alive_without_a_leader(self) -> None:
         """Members that answer but have no leader are no quorum."""
         those = [dataclasses.replace(sound(n), live=alive(n, leader=0)) for n in (1, 2, 3)]
-        assert decide(survey(*those)).kind == values.START_AS_IS
+        assert decide(survey(*those)).kind == model.START_AS_IS
 
     def test_one_of_three_alive(self) -> None:
         """One that believes in a leader is no majority of three, and is not stopped by itself all the same."""
         verdict = decide(survey(dataclasses.replace(sound(1), live=alive(1)), holed(2), holed(3)))
-        assert verdict.kind == values.UNDECIDED
+        assert verdict.kind == model.UNDECIDED
         assert verdict.rule == "F"
 
     def test_live_impostor(self) -> None:
@@ -501,7 +502,7 @@ class TestAlive:
         impostor = member(
             1, db(9), log(71, 9, cluster=FOREIGN, sets=voters((0, (71,)))), live=alive(71, leader=71, cluster=FOREIGN)
         )
-        assert decide(survey(impostor, lost(2), lost(3))).kind == values.UNDECIDED
+        assert decide(survey(impostor, lost(2), lost(3))).kind == model.UNDECIDED
 
     def test_live_impostors(self) -> None:
         """Two live clusters of one are no majority of the third's cluster; what they serve is not given up by itself."""
@@ -652,26 +653,26 @@ class TestLoss:
     def test_only_a_snapshot(self) -> None:
         """With no disk left, nobody can say what is lost."""
         verdict = decide(survey(lost(1), lost(2), lost(3), snapshots=[snapshot(60)]))
-        assert best(verdict).kind == values.SNAPSHOT
+        assert best(verdict).kind == model.SNAPSHOT
         assert not best(verdict).loss.known
         assert "cannot be known" in loss_text(best(verdict).loss)
 
     def test_snapshot_beside_disks(self) -> None:
         """A snapshot loses what the disks show after it, and is ranked behind them."""
         verdict = decide(survey(holed(1), holed(2), lost(3), snapshots=[snapshot(60)]))
-        assert best(verdict).kind == values.OWN_LOG
+        assert best(verdict).kind == model.OWN_LOG
         assert named(verdict, "snapshot /backup.db").loss.at_most == 40
 
     def test_snapshot_of_others(self) -> None:
         """A snapshot whose members are other peers is refused."""
         verdict = decide(survey(lost(1), lost(2), lost(3), snapshots=[snapshot(60, of=peers(7, 8, 9))]))
-        assert verdict.kind == values.NOTHING
+        assert verdict.kind == model.NOTHING
         assert "snapshot-other-cluster" in finding_codes(verdict, "/backup.db")
 
     def test_nothing(self) -> None:
         """No disk and no snapshot: nothing to rebuild from."""
-        assert decide(survey(lost(1), lost(2), lost(3))).kind == values.NOTHING
-        assert decide(survey()).kind == values.NOTHING
+        assert decide(survey(lost(1), lost(2), lost(3))).kind == model.NOTHING
+        assert decide(survey()).kind == model.NOTHING
 
     def test_diverged_log_does_not_win(self) -> None:
         """An old leader's longer log of an earlier term lacks what the later term wrote: it is no lossless source."""
@@ -708,7 +709,7 @@ class TestLoss:
             peak = tracemalloc.get_traced_memory()[1]
         finally:
             tracemalloc.stop()
-        assert best(verdict).kind == values.SNAPSHOT
+        assert best(verdict).kind == model.SNAPSHOT
         assert peak < 4 << 20
 
 
@@ -822,14 +823,14 @@ class TestAnotherLife:
     def test_one_that_was_given_is_asked_about(self) -> None:
         """Whoever names it means something by it: nobody starts the young cluster by himself."""
         verdict = decide(self.evidence(found=False))
-        assert (verdict.rule, verdict.kind) == ("H", values.UNDECIDED)
+        assert (verdict.rule, verdict.kind) == ("H", model.UNDECIDED)
         assert verdict.rule_code == "given-snapshot-unverified"
         assert named(verdict, "snapshot /backup.db").last_resort
 
     def test_one_that_lies_about_moves_nothing(self) -> None:
         """A leftover of a cluster that was made anew years ago stops no start; it is told as a danger."""
         verdict = decide(self.evidence(found=True))
-        assert verdict.kind == values.START_AS_IS
+        assert verdict.kind == model.START_AS_IS
         assert any(
             finding.code == "snapshot-other-incarnation" for finding in verdict.findings if finding.level == "danger"
         )
@@ -849,7 +850,7 @@ class TestNotSeen:
             denied = Unknown(code="denied", unknown="/var/lib/m3/member/snap/db: Permission denied")
             third = dataclasses.replace(third, db=denied, log=denied)
         verdict = decide(survey(*serving, third))
-        assert verdict.kind == values.REPLACE_MEMBERS
+        assert verdict.kind == model.REPLACE_MEMBERS
         assert verdict.summary == ONLY_NOT_SEEN
 
 
@@ -860,7 +861,7 @@ def test_a_leader_between_two_terms_is_deposed_by_right() -> None:
     third = member(3, db(90, term=1), log(3, 91, terms=[(1, 1)], commit=91))
     first = dataclasses.replace(first, db=db(90, term=1))
     verdict = decide(survey(first, second, third))
-    assert (verdict.rule, verdict.kind) == ("I", values.START_AS_IS), verdict.summary
+    assert (verdict.rule, verdict.kind) == ("I", model.START_AS_IS), verdict.summary
 
 
 def restored(one: MemberEvidence, at: int) -> MemberEvidence:
@@ -881,7 +882,7 @@ def test_a_disk_that_was_restored_beside_the_others_does_not_start() -> None:
     assert alone.basis is not None
     assert alone.basis.read == 1  # it is no witness of what was acknowledged before
     assert not alone.sources[0].loss.known
-    assert decide(survey(*(restored(sound(n), 3) for n in (1, 2, 3)))).kind == values.START_AS_IS
+    assert decide(survey(*(restored(sound(n), 3) for n in (1, 2, 3)))).kind == model.START_AS_IS
 
 
 @pytest.mark.parametrize("revision", [95, 190])
@@ -906,7 +907,7 @@ def test_a_backup_that_was_restored_on_one_member_alone(joined: bool, reached: i
     stands = (Stand(member="m1", value="a"), Stand(member="m2", value="b"), Stand(member="m3", value="b"))
     other = Comparison.records(min(60, reached), stands)
     verdict = decide(dataclasses.replace(survey(first, *others), compared=(other,)))
-    assert (verdict.rule, verdict.kind) == ("H", values.UNDECIDED), verdict.summary
+    assert (verdict.rule, verdict.kind) == ("H", model.UNDECIDED), verdict.summary
     assert {source.member for source in verdict.sources} == {"m1", "m2", "m3"}
     assert not any(source.loss.known for source in verdict.sources)
     assert verdict.rule_code == "restored-on-one-member"
@@ -919,7 +920,7 @@ def test_a_forced_cluster_of_one_beside_the_disks_of_three() -> None:
     forced = dataclasses.replace(forced, live=dataclasses.replace(alive(1), raft_index=104, revision=104, members=one))
     fork = Fork(index=100, term=2, groups=(("m1",), ("m2",)))
     verdict = decide(dataclasses.replace(survey(forced, sound(2), lost(3)), forks=(fork,)))
-    assert (verdict.rule, verdict.kind) == ("B", values.UNDECIDED), verdict.summary
+    assert (verdict.rule, verdict.kind) == ("B", model.UNDECIDED), verdict.summary
     assert verdict.rule_code == "live-cluster-forced"
 
 
@@ -933,7 +934,7 @@ def test_a_history_that_goes_furthest_and_has_no_db_left() -> None:
     fork = Fork(index=96, term=2, groups=(("m1",), ("m3", "m4")))
     for members in ((first, lost(2), third, fourth), (fourth, first, third)):
         verdict = decide(dataclasses.replace(survey(*members), forks=(fork,)))
-        assert verdict.kind == values.UNDECIDED, (verdict.rule, verdict.summary)
+        assert verdict.kind == model.UNDECIDED, (verdict.rule, verdict.summary)
         assert {source.member for source in verdict.sources} == {"m1", "m3"}, verdict.summary
 
 
@@ -952,7 +953,7 @@ def test_a_forced_history_that_goes_furthest_beside_the_two_others() -> None:
     verdict = decide(dataclasses.replace(survey(*others, forced), forks=(fork,)))
     assert not verdict.sources[0].loss.unproven, (verdict.summary, verdict.proof)
     alone = decide(dataclasses.replace(survey(others[0], lost(2), forced), forks=(fork,)))
-    assert alone.kind == values.UNDECIDED or all(source.loss.unproven for source in alone.sources)
+    assert alone.kind == model.UNDECIDED or all(source.loss.unproven for source in alone.sources)
 
 
 def made_alone(number: int, *, after: int = 2) -> MemberEvidence:
@@ -976,7 +977,7 @@ def test_a_forced_cluster_of_one_whose_log_the_others_only_begin() -> None:
         live = dataclasses.replace(alive(1), raft_index=104, revision=100, members=peers(1))
         serving = dataclasses.replace(alone, live=live)
         verdict = decide(survey(serving, *others))
-        assert (verdict.rule, verdict.kind) == ("B", values.UNDECIDED), verdict.summary
+        assert (verdict.rule, verdict.kind) == ("B", model.UNDECIDED), verdict.summary
         assert verdict.rule_code == "live-cluster-forced"
 
 
@@ -990,7 +991,7 @@ def test_a_cluster_of_one_whose_log_begins_when_it_was_alone() -> None:
     assert all(source.loss.unproven_code == "forced-member" for source in mine)
     serving = dataclasses.replace(alive(1), raft_index=300, revision=290, members=peers(1))
     verdict = decide(survey(dataclasses.replace(alone, live=serving), sound(2), lost(3)))
-    assert (verdict.rule, verdict.kind) == ("B", values.UNDECIDED), verdict.summary
+    assert (verdict.rule, verdict.kind) == ("B", model.UNDECIDED), verdict.summary
     by_itself = decide(survey(alone))
     assert not any(source.loss.unproven_code == "forced-member" for source in by_itself.sources)
 
@@ -1121,10 +1122,10 @@ def test_a_learner_is_thrown_out_among_the_others() -> None:
         *voters((99, (2, 3)), (100, (3,))),
     )
     whole = log(3, 105, terms=[(1, 2), (101, 3)], commit=105, sets=sets)
-    assert alone.forced(whole) == (98, (1, 2, 3))
-    assert alone.forced(dataclasses.replace(whole, voter_sets=sets[:-1])) == (0, ())
+    assert force_new_cluster.forced(whole) == (98, (1, 2, 3))
+    assert force_new_cluster.forced(dataclasses.replace(whole, voter_sets=sets[:-1])) == (0, ())
     kept = voters((0, (1, 2, 3)), (98, (2, 3)), (99, (3,)), learners=(4,))  # one that its snapshot names is let be
-    assert alone.forced(log(3, 105, terms=[(1, 2), (100, 3)], commit=105, sets=kept)) == (98, (1, 2, 3))
+    assert force_new_cluster.forced(log(3, 105, terms=[(1, 2), (100, 3)], commit=105, sets=kept)) == (98, (1, 2, 3))
 
 
 def test_a_forced_history_beside_one_that_went_on() -> None:
@@ -1161,7 +1162,7 @@ def test_a_db_of_a_later_term_than_the_only_log() -> None:
     first = member(1, db(1, term=1), log(1, 11, terms=[(1, 1)], commit=1))
     second = member(2, db(2, term=2), GONE)
     verdict = decide(survey(first, second, lost(3)))
-    assert (verdict.rule, verdict.kind) == ("H", values.UNDECIDED), verdict.summary
+    assert (verdict.rule, verdict.kind) == ("H", model.UNDECIDED), verdict.summary
     assert verdict.rule_code == "db-other-incarnation"
     assert not next(source for source in verdict.sources if source.member == "m1").loss.known
 
@@ -1171,9 +1172,9 @@ def test_a_snapshot_that_is_ahead_of_what_serves() -> None:
     fresh = member(1, db(4, of=peers(1)), log(1, 4, sets=voters((0, (1,)))), of=(1,))
     fresh = dataclasses.replace(fresh, live=dataclasses.replace(alive(1), revision=4, raft_index=4))
     verdict = decide(survey(fresh, snapshots=[snapshot(90, of=peers(1))]))
-    assert (verdict.rule, verdict.kind) == ("B", values.UNDECIDED), verdict.summary
+    assert (verdict.rule, verdict.kind) == ("B", model.UNDECIDED), verdict.summary
     assert verdict.rule_code == "snapshot-ahead-of-live"
-    assert decide(survey(fresh, snapshots=[snapshot(4, of=peers(1))])).kind == values.HEALTHY
+    assert decide(survey(fresh, snapshots=[snapshot(4, of=peers(1))])).kind == model.HEALTHY
 
 
 def test_an_unproven_promise_is_not_made_beside_a_db_that_does_not_count() -> None:
@@ -1182,7 +1183,7 @@ def test_an_unproven_promise_is_not_made_beside_a_db_that_does_not_count() -> No
     verdict = decide(survey(member(1, foreign, log(1, 100)), lost(2), lost(3)))
     assert not any(source.loss.known for source in verdict.sources)
     beside = decide(survey(member(1, foreign, log(1, 100)), sound(2), lost(3)))
-    assert (beside.rule, beside.kind) == ("H", values.UNDECIDED), beside.summary
+    assert (beside.rule, beside.kind) == ("H", model.UNDECIDED), beside.summary
     assert beside.rule_code == "db-other-incarnation"
     assert {"m1: bare db", "m2: db + own log"} <= {source.id for source in beside.sources}
     two = decide(survey(member(1, foreign, log(1, 100)), sound(2), sound(3)))
@@ -1207,7 +1208,7 @@ def test_an_old_disk_beside_a_rebuilt_cluster_is_no_false_quorum() -> None:
     serving = [dataclasses.replace(sound(n), live=alive(n)) for n in (1, 2)]
     old = member(3, db(9000, revision=90), log(3, 9000, cluster=FOREIGN))
     verdict = decide(survey(*serving, old))
-    assert (verdict.rule, verdict.kind) == ("E", values.REPLACE_MEMBERS), verdict.summary
+    assert (verdict.rule, verdict.kind) == ("E", model.REPLACE_MEMBERS), verdict.summary
 
 
 @pytest.mark.parametrize("with_log", [False, True], ids=["only its db is left", "its log has lost the end"])
@@ -1366,7 +1367,7 @@ def test_a_snapshot_whose_checksum_is_wrong(revision: int, rule: str) -> None:
     assert verdict.rule == rule, verdict.summary
     assert (verdict.rule_code == "given-snapshot-unverified") == (rule == "H")
     bare = decide(survey(lost(1), lost(2), lost(3), snapshots=[broken]))
-    assert [source.kind for source in bare.sources] == [values.SNAPSHOT]
+    assert [source.kind for source in bare.sources] == [model.SNAPSHOT]
     assert not bare.sources[0].loss.known
     assert bare.sources[0].loss.unknown_code == "snapshot-bad-checksum"
 

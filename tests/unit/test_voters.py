@@ -5,7 +5,7 @@ import json
 import pytest
 
 from requorum.etcdfiles.messages import ADD_LEARNER_NODE, ADD_NODE, REMOVE_NODE, UPDATE_NODE, ConfChange
-from requorum.survey.voters import Configuration
+from requorum.survey.readers.conf_changes import Configuration
 
 
 def change(kind: int, number: int, url: str = "", *, learner: bool = False, promote: bool = False) -> ConfChange:

@@ -11,8 +11,8 @@ from requorum.etcdfiles.messages import Entry, SnapshotMark
 from requorum.etcdfiles.wal import scan, v2log, waldir
 from requorum.etcdfiles.wal.indexes import Indexes
 from requorum.etcdfiles.wal.scan import ENTRY, SNAPSHOT
-from requorum.survey import logs
-from requorum.survey.evidence import LogEvidence
+from requorum.evidence.model import LogEvidence
+from requorum.survey.readers import wal
 from tests.unit.test_wal_damage import (
     TAIL,
     chain,
@@ -183,7 +183,7 @@ def test_what_etcd_cut_off_counts_until_a_client_has_written_since(tmp_path: Pat
     layout = datadir.Layout(str(tmp_path), str(write(tmp_path / "member/wal", cut + TAIL)))
     copy = tmp_path / "member/wal" / f"{0:016x}-{0:016x}.wal.broken"
     copy.write_bytes(overwrite(raw, hit.data_at + 9, b"\xff\xff") + TAIL)
-    told = logs.read(layout, None, in_full=True)[1]
+    told = wal.read(layout, None, in_full=True)[1]
     assert isinstance(told, LogEvidence)
     cut_since = (told.wal_dir != str(copy), told.last_term, told.last_index)
     assert cut_since == ((True, 3, 5) if written else (False, 2, 7))

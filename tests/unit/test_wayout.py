@@ -7,9 +7,9 @@ import pytest
 
 from requorum.errors import Refused, Unreachable
 from requorum.operations import recover
-from requorum.procedures.values import Plan
-from requorum.run import wayout
-from requorum.run.journal import Journal
+from requorum.procedures.model import Plan
+from requorum.run.engine import hints
+from requorum.run.state.journal import Journal
 
 from .test_plan import rebuild, replacement
 
@@ -34,7 +34,7 @@ def test_who_is_back_goes_on() -> None:
     """Whatever is gone, the first command is the one for when it is well again."""
     for gone in ([ONE], [ONE, TWO], HOSTS):
         names = f"once {', '.join(gone)} {'is' if len(gone) == 1 else 'are'} well again: requorum resume {RUN}"
-        assert wayout.hint(journal(), gone).startswith(names)
+        assert hints.hint(journal(), gone).startswith(names)
 
 
 def test_whoever_does_not_answer_is_named() -> None:
@@ -43,22 +43,22 @@ def test_whoever_does_not_answer_is_named() -> None:
         next(step for phase in PLAN.phases for step in phase.steps if step.member == name) for name in ("m1", "m2")
     ]
     off = Unreachable(f"{THREE}: no route to host", hosts=[THREE])
-    assert wayout.sick_hosts(PLAN, [(step, off) for step in steps]) == [THREE]
-    assert wayout.sick_hosts(PLAN, [(steps[0], OSError(errno.ENOSPC, "full")), (steps[1], Refused("no"))]) == [ONE]
-    assert wayout.hint_unbegun(PLAN, [THREE]) == (
+    assert hints.sick_hosts(PLAN, [(step, off) for step in steps]) == [THREE]
+    assert hints.sick_hosts(PLAN, [(steps[0], OSError(errno.ENOSPC, "full")), (steps[1], Refused("no"))]) == [ONE]
+    assert hints.hint_unbegun(PLAN, [THREE]) == (
         f"if {THREE} is certainly off: requorum recover --powered-off {THREE} goes on with the others"
     )
-    assert wayout.hint_unbegun(PLAN, [ONE, THREE]) == ""
+    assert hints.hint_unbegun(PLAN, [ONE, THREE]) == ""
 
 
 def test_the_others_go_on_where_they_are_enough() -> None:
     """A majority of them is left, and what was built is theirs."""
     other = next(host for host in HOSTS if host != source_host())
-    assert f"requorum resume {RUN} --without {other} goes on with the others" in wayout.hint(journal(), [other])
+    assert f"requorum resume {RUN} --without {other} goes on with the others" in hints.hint(journal(), [other])
 
 
 def test_another_host_builds_the_source_if_its_host_is_lost() -> None:
-    assert f"requorum resume {RUN} --without {source_host()} " in wayout.hint(journal(), [source_host()])
+    assert f"requorum resume {RUN} --without {source_host()} " in hints.hint(journal(), [source_host()])
 
 
 def taken_up_after_shipping():
@@ -69,7 +69,7 @@ def taken_up_after_shipping():
 
 
 def test_a_new_run_where_only_the_lost_host_knows_what_was_shipped() -> None:
-    said = wayout.hint(taken_up_after_shipping(), [source_host()])
+    said = hints.hint(taken_up_after_shipping(), [source_host()])
     assert f"requorum recover --powered-off {source_host()} " in said
     assert "--without" not in said
 
@@ -77,12 +77,12 @@ def test_a_new_run_where_only_the_lost_host_knows_what_was_shipped() -> None:
 def test_a_disk_that_is_full_is_no_host_that_is_off() -> None:
     """Its etcd may serve: a recovery does without it, and a replacement leaves everybody as they are."""
     sick = source_host()
-    assert f"requorum recover --without {sick} then begins anew" in wayout.hint(journal(), [sick], [sick])
+    assert f"requorum recover --without {sick} then begins anew" in hints.hint(journal(), [sick], [sick])
     plan = replacement()
     staying = next(member.host for member in plan.members if member.role == "keep")
     run = Journal(folder=Path("none"), plan=plan, begun={plan.phases[0].steps[0].id}, done={})
-    assert f"recover --powered-off {staying}" in wayout.hint(run, [staying])
-    said = wayout.hint(run, [staying], [staying])
+    assert f"recover --powered-off {staying}" in hints.hint(run, [staying])
+    said = hints.hint(run, [staying], [staying])
     assert "requorum recover" not in said
     assert f"requorum rollback {plan.run}" in said
 
@@ -90,7 +90,7 @@ def test_a_disk_that_is_full_is_no_host_that_is_off() -> None:
 @pytest.mark.parametrize("gone", [HOSTS[:2], HOSTS], ids=["two", "all"])
 def test_nothing_begins_without_a_majority(gone: list[str]) -> None:
     """Nobody recovers a cluster whose hosts are all off."""
-    said = wayout.hint(journal(), gone)
+    said = hints.hint(journal(), gone)
     assert "--powered-off" not in said
     assert "--without" not in said
     assert f"requorum rollback {RUN}" in said
@@ -100,8 +100,8 @@ def test_the_host_that_is_gone_is_named() -> None:
     """Not the one whose step needed something from it, such as a piece of its log."""
     step = next(step for phase in PLAN.phases for step in phase.steps if step.kind == "build source")
     other = next(host for host in HOSTS if host != source_host())
-    assert wayout.sick_hosts(PLAN, [(step, Unreachable(f"{other}: no route to host", hosts=(other,)))]) == [other]
-    assert wayout.sick_hosts(PLAN, [(step, OSError(28, "No space left on device"))]) == [source_host()]
+    assert hints.sick_hosts(PLAN, [(step, Unreachable(f"{other}: no route to host", hosts=(other,)))]) == [other]
+    assert hints.sick_hosts(PLAN, [(step, OSError(28, "No space left on device"))]) == [source_host()]
 
 
 def test_nobody_goes_back_once_the_new_member_votes() -> None:
@@ -110,11 +110,11 @@ def test_nobody_goes_back_once_the_new_member_votes() -> None:
     new = plan.replaced.host
     promote = next(step.id for phase in plan.phases for step in phase.steps if step.kind == "promote")
     begun = Journal(folder=Path("none"), plan=plan, begun={promote}, done={})
-    assert f"requorum rollback {plan.run}" in wayout.hint(begun, [new])
+    assert f"requorum rollback {plan.run}" in hints.hint(begun, [new])
     voted = Journal(folder=Path("none"), plan=plan, begun={promote}, done={promote: None})
-    assert wayout.hint(voted) == f"requorum resume {plan.run} goes on"
-    assert f"requorum resume {plan.run} --without {new} goes on with the others" in wayout.hint(voted, [new])
-    assert "rollback" not in wayout.hint(voted, [new])
+    assert hints.hint(voted) == f"requorum resume {plan.run} goes on"
+    assert f"requorum resume {plan.run} --without {new} goes on with the others" in hints.hint(voted, [new])
+    assert "rollback" not in hints.hint(voted, [new])
     voted.leave_out({new: "gone"})
     assert voted.plan.replaced.host == new
 

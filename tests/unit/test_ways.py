@@ -6,7 +6,7 @@ import pytest
 
 from requorum.deployments.systemd.values import NamedUnit
 from requorum.errors import UsageError
-from requorum.hosts.address import Address
+from requorum.hosts.ssh.address import Address
 from requorum.inventory.find import open_inventory
 from requorum.inventory.inventory import Inventory
 

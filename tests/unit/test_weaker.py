@@ -6,15 +6,15 @@ from dataclasses import fields, replace
 import msgspec
 import pytest
 
-from requorum.procedures import inforce
-from requorum.procedures.make import make_plan
-from requorum.procedures.values import Plan, Step
-from requorum.procedures.weaker import weaker
+from requorum.evidence.model import Survey
+from requorum.procedures import effective_plan
+from requorum.procedures.model import Plan, Step
+from requorum.procedures.recover import make_plan
+from requorum.procedures.regressions import weaker
 from requorum.reasons import Reason, add_warnings
-from requorum.run import runbook
-from requorum.survey.evidence import Survey
+from requorum.run.engine import runbook
 from requorum.verdict.decide import decide
-from requorum.verdict.values import Finding, Loss, RolledBackWrites, Source
+from requorum.verdict.model import Finding, Loss, RolledBackWrites, Source
 
 from .evidence import db, log, member, sound, survey
 
@@ -194,10 +194,10 @@ class TestInForce:
 
     def decided(self, agreed: Plan, now: Plan) -> Plan:
         """The plan in force, after the decision went through a journal."""
-        made = inforce.decision(agreed, now, ("something",), ("m1",))
-        again = msgspec.convert(msgspec.to_builtins(made), inforce.Decision)
+        made = effective_plan.decision(agreed, now, ("something",), ("m1",))
+        again = msgspec.convert(msgspec.to_builtins(made), effective_plan.Decision)
         assert again == made
-        return inforce.decided_on(agreed, again)
+        return effective_plan.decided_on(agreed, again)
 
     def test_nothing_changed(self) -> None:
         """The same decision leaves the same plan, step by step."""

@@ -13,8 +13,9 @@ from requorum.errors import RequorumError
 from requorum.etcdfiles import messages, protowire
 from requorum.etcdfiles.faults import EtcdFileError
 from requorum.etcdfiles.protowire import WireError
-from requorum.hosts import programs, wire
-from requorum.survey.evidence import Run, TermRun, Unknown
+from requorum.evidence.model import Run, TermRun, Unknown
+from requorum.hosts.rpc import codec
+from requorum.hosts.system import commands
 
 PLAIN = (
     st.none()
@@ -47,7 +48,7 @@ JSON = st.recursive(
 @given(VALUES)
 def test_there_and_back(value: Any) -> None:
     """Every value that may travel is the same after JSON, type included."""
-    again = wire.decode(json.loads(json.dumps(wire.encode(value))))
+    again = codec.decode(json.loads(json.dumps(codec.encode(value))))
     assert again == value
     assert type(again) is type(value)
 
@@ -55,23 +56,23 @@ def test_there_and_back(value: Any) -> None:
 @given(JSON)
 def test_anything_else_is_a_fault(data: Any) -> None:
     """Whatever arrives is a value or a WireFault, never another error."""
-    with contextlib.suppress(wire.WireFault):
-        wire.decode(data)
+    with contextlib.suppress(codec.WireFault):
+        codec.decode(data)
 
 
 @pytest.mark.parametrize(
-    "name", ["os:system", "requorum.hosts.programs:run", "requorum.errors:RequorumError", "subprocess:Popen"]
+    "name", ["os:system", "requorum.hosts.system.commands:run", "requorum.errors:RequorumError", "subprocess:Popen"]
 )
 def test_only_values_are_built(name: str) -> None:
     """A name that stands for no value of this package builds nothing."""
-    with pytest.raises(wire.WireFault):
-        wire.decode({"class": name, "fields": {}})
+    with pytest.raises(codec.WireFault):
+        codec.decode({"class": name, "fields": {}})
 
 
 def test_a_field_too_many() -> None:
     """A value with fields that it has not is a fault."""
-    with pytest.raises(wire.WireFault):
-        wire.decode({"class": f"{TermRun.__module__}:TermRun", "fields": {"first": 1, "other": 2}})
+    with pytest.raises(codec.WireFault):
+        codec.decode({"class": f"{TermRun.__module__}:TermRun", "fields": {"first": 1, "other": 2}})
 
 
 @pytest.mark.parametrize(
@@ -80,14 +81,14 @@ def test_a_field_too_many() -> None:
         FileNotFoundError(2, "No such file or directory", "/a"),
         OSError(28, "No space left on device"),
         EtcdFileError("/db", "is empty"),
-        programs.TimedOut(["sleep", "1 2"], "did not end", "why"),
+        commands.TimedOut(["sleep", "1 2"], "did not end", "why"),
         RequorumError("what", hint="do", changed="nothing"),
     ],
 )
 def test_errors(err: Exception) -> None:
     """An error is raised here as it was there, with all that it says."""
     with pytest.raises(type(err)) as caught:
-        wire.raise_error(json.loads(json.dumps(wire.encode_error(err))))
+        codec.raise_error(json.loads(json.dumps(codec.encode_error(err))))
     assert str(caught.value) == str(err)
     assert vars(caught.value) == {**vars(caught.value), **vars(err)}
 
@@ -95,8 +96,8 @@ def test_errors(err: Exception) -> None:
 @given(JSON)
 def test_any_error(data: Any) -> None:
     """What is no error of ours is a WireFault, or an error that it describes."""
-    with pytest.raises((wire.WireFault, OSError, RequorumError, EtcdFileError, programs.ProgramError)):
-        wire.raise_error(data)
+    with pytest.raises((codec.WireFault, OSError, RequorumError, EtcdFileError, commands.ProgramError)):
+        codec.raise_error(data)
 
 
 RECORDS = st.tuples(

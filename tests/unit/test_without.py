@@ -4,10 +4,10 @@ from dataclasses import replace
 
 import pytest
 
-from requorum.procedures import make
-from requorum.procedures.values import Plan
-from requorum.procedures.weaker import weaker
-from requorum.procedures.without import refusal, without
+from requorum.procedures import recover
+from requorum.procedures.model import Plan
+from requorum.procedures.regressions import weaker
+from requorum.procedures.skip_host import refusal, without
 
 from .test_plan import rebuild, replacement, start_as_is
 
@@ -85,7 +85,7 @@ def test_a_spare_starts_in_place_of_a_lost_first_member(highest, spares, lost, f
     """Only if the new bare majority holds the highest log. Step ids stay, so that the journal still fits."""
     members = tuple(replace(member, role="start") for member in START.members)
     plan = replace(START, members=members, first=("m1", "m2"), highest=highest, spares=spares)
-    plan, gone = make.with_phases(plan, make.START), {host(plan, lost): "it burnt"}
+    plan, gone = recover.with_phases(plan, recover.START), {host(plan, lost): "it burnt"}
     assert bool(refusal(plan, gone, moved=True, led=False)) == (first is None)
     rest = without(plan, gone)
     starts = next(phase for phase in rest.phases if phase.steps[0].kind == "start")

@@ -7,10 +7,11 @@ import subprocess
 
 import pytest
 
-from requorum.cli import page, suggestions
-from requorum.cli.screen import Screen
+from requorum.cli.render import readiness_page as render_readiness_page
+from requorum.cli.terminal import suggestions
+from requorum.cli.terminal.console import Screen
 from requorum.reports.ready import Ready, ReadyHost
-from requorum.run.fallback import Section
+from requorum.run.manual_recovery import Section
 from tests.cli.process import Requorum, argv
 from tests.cli.terminal import Terminal
 
@@ -113,10 +114,10 @@ def test_the_page():
         losses={},
         runbook=(section,),
     )
-    text = page.html(page.markdown(report, ["-i", "/srv/inventory.ini"]))
+    text = render_readiness_page.html(render_readiness_page.markdown(report, ["-i", "/srv/inventory.ini"]))
     assert (text.count("<table>"), text.count("/var/lib/etcd"), text.count(">etcd-")) == (1, 1, 3)
     block = re.findall(r"(?s)<pre><code>(.*?)</code>", text)[-1]
     assert "-" not in re.sub(r'<span class="word">[^<]*</span>', "", block), "a browser would break the line there"
     script = html.unescape(re.sub(r"<[^>]*>", "", block))
-    assert max(map(len, script.splitlines())) <= page.COLUMNS
+    assert max(map(len, script.splitlines())) <= render_readiness_page.COLUMNS
     assert arguments(script) == arguments("\n".join(SCRIPT))

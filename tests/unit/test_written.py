@@ -6,8 +6,8 @@ from pathlib import Path
 
 import pytest
 
-from requorum.survey import written
-from requorum.survey.around_values import Around, Written
+from requorum.evidence.leftovers import Around, Written
+from requorum.survey.readers import server_log
 from requorum.verdict.decide import decide
 from tests.unit import evidence
 
@@ -50,12 +50,12 @@ def test_only_what_was_written_since_the_last_start(lines: list[str], tmp_path: 
     """What came before may be of another life; a client's words are none of etcd's."""
     path = tmp_path / "etcd.log"
     path.write_text("\n".join([*lines, "{", "not a line of etcd's"]))
-    assert written.read(("file", str(path))) == Written(
+    assert server_log.read(("file", str(path))) == Written(
         member_id=0x8E9E05C52164694D, index=102, revision=40, where=str(path)
     )
-    assert written.told(lines[4:], "x") == Written(), "its start is not among them"
-    assert written.read(("file", str(tmp_path / "gone"))) == Written()
-    assert written.read(()) == Written()
+    assert server_log.told(lines[4:], "x") == Written(), "its start is not among them"
+    assert server_log.read(("file", str(tmp_path / "gone"))) == Written()
+    assert server_log.read(()) == Written()
 
 
 def test_disks_that_end_before_what_etcd_wrote() -> None:
@@ -79,8 +79,8 @@ def test_disks_that_end_before_what_etcd_wrote() -> None:
 
 def test_a_log_that_cannot_be_read_is_named(tmp_path: Path) -> None:
     """One that is not there is none; one that is, and cannot be read, may tell of a loss."""
-    assert written.read(("file", str(tmp_path / "none.log"))) == Written()
-    told = written.read(("file", str(tmp_path)))
+    assert server_log.read(("file", str(tmp_path / "none.log"))) == Written()
+    told = server_log.read(("file", str(tmp_path)))
     assert told.unread == f"{tmp_path} cannot be read: not a regular file"
     member = replace(evidence.sound(1), around=Around(written=told))
     (finding,) = [

@@ -11,8 +11,9 @@ from typing import Any, TextIO
 import click
 
 from requorum import __version__, errors
-from requorum.cli import host_options, log, waiting
-from requorum.cli.commands import cli
+from requorum.cli import log
+from requorum.cli.registry import cli
+from requorum.cli.terminal import host_options, waiting
 from requorum.error_codes import ErrorCode
 from requorum.errors import RequorumError
 
@@ -70,7 +71,7 @@ def main() -> None:
     try:
         code = cli.main(prog_name="requorum", standalone_mode=False)
     except click.ClickException as err:
-        from requorum.cli import screen
+        from requorum.cli.terminal import console as terminal_console
 
         shown = io.StringIO()
         err.show(shown)
@@ -79,7 +80,7 @@ def main() -> None:
         if log.is_json():
             _say("usage" if isinstance(err, click.UsageError) else "failed", err.format_message(), "", "")
         else:
-            screen.say(*shown.getvalue().splitlines(), err=True)
+            terminal_console.say(*shown.getvalue().splitlines(), err=True)
         sys.exit(errors.UsageError.exit_code if isinstance(err, click.UsageError) else err.exit_code)
     except click.Abort:
         _say("interrupted", "interrupted", "", "")
@@ -105,7 +106,7 @@ def main() -> None:
 
 
 def _say(code: ErrorCode, message: str, changed: str, hint: str) -> None:
-    from requorum.cli import screen  # --help and --version need none
+    from requorum.cli.terminal import console  # --help and --version need none
 
     if log.is_json():
         log.event("error", code=code, message=message, changed=changed, hint=host_options.added_to(hint))
@@ -117,8 +118,8 @@ def _say(code: ErrorCode, message: str, changed: str, hint: str) -> None:
     ):
         if text:
             first, *more = text.split("\n") if name == "changed" else (text,)
-            line = screen.styled((f"{name}:", style), f" {first}")
-            screen.console(err=True).print(line, *more, sep="\n")
+            line = console.styled((f"{name}:", style), f" {first}")
+            console.console(err=True).print(line, *more, sep="\n")
 
 
 def _bug(err: Exception) -> int:

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 import click
 from click.core import ParameterSource
 
-from requorum.cli import auth_options, complete
+from requorum.cli import auth_options, completion
 
 if TYPE_CHECKING:
     from requorum.operations.hosts import Where
@@ -29,9 +29,9 @@ class _Format(click.Choice[str]):
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> str:
         if not value.startswith(JSONPATH):
             return super().convert(value, param, ctx)
-        from requorum.cli import selection
+        from requorum.cli import jsonpath
 
-        selection.parsed(value.removeprefix(JSONPATH))
+        jsonpath.parsed(value.removeprefix(JSONPATH))
         return str(value)
 
 
@@ -55,13 +55,13 @@ def for_programs(output: str) -> bool:
 
 def run(func: F) -> F:
     """The argument ``RUN``."""
-    return click.argument("run", shell_complete=complete.runs)(func)
+    return click.argument("run", shell_complete=completion.runs)(func)
 
 
 def source(func: F) -> F:
     """``--source``."""
     text = "Rebuild from this source (by its name in the survey)."
-    return click.option("--source", default="", metavar="ID", shell_complete=complete.sources, help=text)(func)
+    return click.option("--source", default="", metavar="ID", shell_complete=completion.sources, help=text)(func)
 
 
 def explain(func: F) -> F:
@@ -134,7 +134,7 @@ def where(func: F) -> F:
 
     @functools.wraps(func)
     def wrapped(*args: Any, where: Where, cluster: str, **others: Any) -> Any:
-        from requorum.cli import host_options
+        from requorum.cli.terminal import host_options
 
         where = replace(where, cluster=cluster, etcd_auth=auth_options.take(others))
         host_options.remember(again(where))
@@ -171,7 +171,7 @@ def hosts(func: F) -> F:
         wait: float,
         **others: Any,
     ) -> Any:
-        from requorum.cli import screen
+        from requorum.cli.terminal import console as terminal_console
         from requorum.operations.hosts import Where
 
         source = click.get_current_context().get_parameter_source("inventory_path")
@@ -185,7 +185,7 @@ def hosts(func: F) -> F:
             typed=source is ParameterSource.COMMANDLINE,
             password=_password if ask_become_pass else str,
             accept=_accept if sys.stdin.isatty() and sys.stderr.isatty() else None,
-            tell=functools.partial(screen.say, err=True),
+            tell=functools.partial(terminal_console.say, err=True),
         )
         return func(*args, where=at, **others)
 
@@ -201,7 +201,7 @@ def hosts(func: F) -> F:
             "--hosts",
             default="",
             metavar="A,B,C",
-            shell_complete=complete.hosts,
+            shell_complete=completion.hosts,
             help="Host names instead of an inventory.",
         ),
         click.option(
@@ -220,9 +220,9 @@ def hosts(func: F) -> F:
 
 def _accept(text: str) -> bool:
     """Show host keys, and ask whether they are the right ones."""
-    from requorum.cli import screen
+    from requorum.cli.terminal import console
 
-    screen.console(err=True).print(*text.split("\n"), sep="\n")
+    console.console(err=True).print(*text.split("\n"), sep="\n")
     return click.confirm("Are these their keys?", err=True)
 
 
@@ -268,7 +268,7 @@ def powered_off(func: F) -> F:
         "--powered-off",
         multiple=True,
         metavar="NAME",
-        shell_complete=complete.hosts,
+        shell_complete=completion.hosts,
         help="A host that is certainly off, or its member's name or ID. Can be repeated.",
     )(func)
 
@@ -279,6 +279,6 @@ def without(func: F) -> F:
         "--without",
         multiple=True,
         metavar="HOST",
-        shell_complete=complete.hosts,
+        shell_complete=completion.hosts,
         help="A host that is gone or not to be touched, or its member's name or ID. Can be repeated.",
     )(func)

@@ -6,7 +6,7 @@ from dataclasses import dataclass, field
 from typing import Literal
 
 from requorum.etcdfiles.raft import identity
-from requorum.hosts.direct import PeerTls
+from requorum.hosts.system.peer_transfer import PeerTls
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

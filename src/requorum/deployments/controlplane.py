@@ -10,13 +10,13 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
-from requorum.deployments import manifest, parked, settings
+from requorum.deployments import manifest, parked_manifests, settings
 from requorum.deployments.kubelet import Kubelet
 from requorum.deployments.staticpod.values import ControlPod
 from requorum.errors import RequorumError, Unreachable
-from requorum.hosts import containers, net, processes
 from requorum.hosts.connection import Connection
-from requorum.hosts.everywhere import at_once
+from requorum.hosts.parallel import at_once
+from requorum.hosts.system import cri, net, processes
 
 PROGRAMS = ("kube-apiserver", "kube-controller-manager", "kube-scheduler")
 """In the order in which they are stopped, and in which they come back."""
@@ -38,7 +38,7 @@ class _Read:
 def find(host: Connection, local: Kubelet) -> tuple[ControlPod, ...]:
     """The control plane's pods on a host, fenced or not, in their order."""
     pods = []
-    for name in parked.names(host, local.folder):
+    for name in parked_manifests.names(host, local.folder):
         path = local.folder / name
         read = _read(host, path)
         if read is not None:
@@ -49,8 +49,8 @@ def find(host: Connection, local: Kubelet) -> tuple[ControlPod, ...]:
                     pod=f"{read.pod.name}-{local.node}",
                     namespace=read.pod.namespace,
                     socket=local.socket,
-                    fenced_by=parked.fenced_by(host, path),
-                    fences=parked.fences(host, path),
+                    fenced_by=parked_manifests.fenced_by(host, path),
+                    fences=parked_manifests.fences(host, path),
                     images=read.pod.images,
                 )
             )
@@ -61,7 +61,7 @@ def find(host: Connection, local: Kubelet) -> tuple[ControlPod, ...]:
 
 def _read(host: Connection, path: Path) -> _Read | None:
     try:
-        pod = manifest.read_pod(parked.read(host, path), str(path))
+        pod = manifest.read_pod(parked_manifests.read(host, path), str(path))
     except Unreachable:
         raise
     except (OSError, RequorumError):
@@ -78,7 +78,7 @@ def _read(host: Connection, path: Path) -> _Read | None:
 def fence(host: Connection, pods: Sequence[ControlPod], run: str) -> None:
     """Take their manifests out of kubelet's folder. Fences of other runs stay: they have these pods in common."""
     for pod in pods:
-        parked.fence_shared(host, Path(pod.manifest), run)
+        parked_manifests.fence_shared(host, Path(pod.manifest), run)
 
 
 def stop(
@@ -108,7 +108,7 @@ def stop(
 
 def _running(host: Connection, pod: ControlPod) -> tuple[str, ...]:
     try:
-        return host.call(containers.running, pod.socket, pod.namespace, pod.pod, sandbox=False)
+        return host.call(cri.running, pod.socket, pod.namespace, pod.pod, sandbox=False)
     except RequorumError:
         return ()
 
@@ -116,7 +116,7 @@ def _running(host: Connection, pod: ControlPod) -> tuple[str, ...]:
 def give_back(host: Connection, pods: Sequence[ControlPod], run: str) -> None:
     """Let kubelet have their manifests again, as they were, unless another run fences them, too; it starts them."""
     for pod in pods:
-        parked.release(host, Path(pod.manifest), run)
+        parked_manifests.release(host, Path(pod.manifest), run)
 
 
 def ready_url(host: Connection, pod: ControlPod) -> str:

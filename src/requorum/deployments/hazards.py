@@ -1,6 +1,6 @@
 """Settings with the place where each stands, and those of them that do harm whatever the disks hold.
 
-What does harm only on certain disks, or with certain programs, is the verdict's (:mod:`requorum.verdict.hazards`).
+What does harm only on certain disks, or with certain programs, is the verdict's (:mod:`requorum.verdict.checks.settings`).
 """
 
 from collections.abc import Mapping, Sequence

@@ -4,8 +4,8 @@ from collections.abc import Callable
 from pathlib import Path
 
 from requorum.errors import UsageError
-from requorum.hosts import files
 from requorum.hosts.connection import Connection
+from requorum.hosts.system import files
 
 MAX_BYTES = 1 << 20
 

@@ -6,18 +6,18 @@ from pathlib import Path
 from typing import Generic, Never, Protocol, TypeVar, cast
 
 from requorum.deployments.config import MemberConfig
-from requorum.deployments.container import acts as _container
-from requorum.deployments.container import by_hand as _container_by_hand
-from requorum.deployments.container import reading
+from requorum.deployments.container import discovery
+from requorum.deployments.container import driver as _container
+from requorum.deployments.container import manual_commands as _container_by_hand
 from requorum.deployments.container.values import ContainerDeployment
-from requorum.deployments.process import acts as _process
-from requorum.deployments.process import by_hand as _process_by_hand
+from requorum.deployments.process import driver as _process
+from requorum.deployments.process import manual_commands as _process_by_hand
 from requorum.deployments.process.values import ProcessDeployment
-from requorum.deployments.staticpod import acts as _staticpod
-from requorum.deployments.staticpod import by_hand as _staticpod_by_hand
+from requorum.deployments.staticpod import driver as _staticpod
+from requorum.deployments.staticpod import manual_commands as _staticpod_by_hand
 from requorum.deployments.staticpod.values import NamedPod, StaticPodDeployment
-from requorum.deployments.systemd import acts as _systemd
-from requorum.deployments.systemd import by_hand as _systemd_by_hand
+from requorum.deployments.systemd import driver as _systemd
+from requorum.deployments.systemd import manual_commands as _systemd_by_hand
 from requorum.deployments.systemd.values import NamedUnit, SystemdDeployment
 from requorum.deployments.values import Deployment, Named
 from requorum.hosts.connection import Connection
@@ -120,7 +120,7 @@ def find(host: Connection, named: Named) -> Deployment | None:
     or neither runs nor is to run at boot, and a static pod runs etcd, that pod is meant."""
     if isinstance(named, NamedUnit):
         unit = _systemd.find(host, named)
-        deployment = unit and reading.inside(host, unit)
+        deployment = unit and discovery.inside(host, unit)
         return deployment if deployment and deployment.wanted else _staticpod.find(host, NamedPod()) or deployment
     return _staticpod.find(host, named) if isinstance(named, NamedPod) else _process.find(host, named)
 

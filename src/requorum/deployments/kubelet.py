@@ -8,14 +8,14 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from requorum.deployments import envfile, kubeletconfig, parked, settings, thresholds
-from requorum.deployments.runnames import is_power_run
-from requorum.deployments.systemd import unitfile, unitwords
+from requorum.deployments import envfile, kubeletconfig, parked_manifests, settings, thresholds
+from requorum.deployments.run_names import is_power_run
+from requorum.deployments.systemd import exec_line, unitfile
 from requorum.deployments.thresholds import FileSystem, Threshold
 from requorum.errors import RequorumError, Unreachable
-from requorum.hosts import containers, files, images, programs, units
 from requorum.hosts.connection import Connection
-from requorum.hosts.units import Unit
+from requorum.hosts.system import commands, cri, files, image_pins, systemd
+from requorum.hosts.system.systemd import Unit
 
 UNIT = "kubelet.service"
 FOLDER = "/etc/kubernetes/manifests"
@@ -45,7 +45,7 @@ class Kubelet:
 
 def read(host: Connection) -> Kubelet:
     """kubelet as it would start; what nothing says is as kubeadm leaves it."""
-    (unit,) = host.call(units.show, [UNIT])
+    (unit,) = host.call(systemd.show, [UNIT])
     return of_unit(host, unit)
 
 
@@ -83,13 +83,13 @@ def of_unit(host: Connection, unit: Unit) -> Kubelet:
 
 def runtime_fault(host: Connection) -> str:
     """Why its container runtime does not answer; empty where it does."""
-    return host.call(containers.fault_of, read(host).socket)
+    return host.call(cri.fault_of, read(host).socket)
 
 
 def lacks_image(host: Connection, image: str) -> str:
     """Which image a pod lacks on this host, and what brings it; empty where none is known to, or the runtime is down."""
     socket = read(host).socket
-    name = "" if host.call(containers.fault_of, socket) else host.call(images.missing, socket, image)
+    name = "" if host.call(cri.fault_of, socket) else host.call(image_pins.missing, socket, image)
     return name and f"its image {name} is not on the host (crictl pull, or ctr -n k8s.io images import, brings it)"
 
 
@@ -98,12 +98,12 @@ def disk_pressure(host: Connection, written: Mapping[str, int]) -> str:
     local = read(host)
     store = "/var/lib/containers" if "crio" in local.socket else "/var/lib/docker"
     if "containerd" in local.socket:
-        store = host.call(images.setting, "root") or "/var/lib/containerd"
+        store = host.call(image_pins.setting, "root") or "/var/lib/containerd"
     folders = {thresholds.IMAGES: store, thresholds.NODE: local.root}
     try:
         watched = {signal: _file_system(host, folder) for signal, folder in folders.items()}
         by_device = {_file_system(host, folder).device: size for folder, size in written.items()}
-    except (programs.ProgramError, IndexError, ValueError) as err:
+    except (commands.ProgramError, IndexError, ValueError) as err:
         return f"kubelet may be short of disk space; df gave no usable answer ({err})"
     return thresholds.crossed(local.thresholds, watched, by_device)
 
@@ -112,28 +112,28 @@ def _file_system(host: Connection, folder: str) -> FileSystem:
     """Where a folder lies, or would lie. Raises ProgramError, or IndexError or ValueError for unexpected output."""
     path = next((path for path in (Path(folder), *Path(folder).parents) if host.call(files.there, path)), Path("/"))
     argv = ["df", "-B1", "--output=size,avail,source,target", "--", str(path)]
-    size, free, device, mount = host.call(programs.run, argv, seconds=DF_SECONDS).out.splitlines()[1].split(None, 3)
+    size, free, device, mount = host.call(commands.run, argv, seconds=DF_SECONDS).out.splitlines()[1].split(None, 3)
     return FileSystem(device=device, mount=mount, size=int(size), free=int(free))
 
 
 def runs(host: Connection) -> bool:
     """Whether it runs now."""
-    (unit,) = host.call(units.show, [UNIT])
+    (unit,) = host.call(systemd.show, [UNIT])
     return unit.main_pid != 0
 
 
 def unfence(host: Connection, manifest: Path, fenced_by: str) -> None:
     """Take away the fences of the runs that fence this pod, or have changed its manifest, and the one that it had before. Where
     another cluster's run keeps kubelet stopped, too, it starts when that one ends."""
-    (unit,) = host.call(units.show, [UNIT])
+    (unit,) = host.call(systemd.show, [UNIT])
     others = _others(host, unit, manifest, fenced_by)
     if own := [fence for fence in unit.fences if fence not in others]:
-        host.call(units.unfence, [UNIT], own)
+        host.call(systemd.unfence, [UNIT], own)
 
 
 def held(host: Connection, manifest: Path, fenced_by: str) -> str:
     """Why kubelet will not start this pod for now, although its own run would let it; empty where it will."""
-    (unit,) = host.call(units.show, [UNIT])
+    (unit,) = host.call(systemd.show, [UNIT])
     others = " and ".join(_others(host, unit, manifest, fenced_by))
     return (
         f"run {others} of another cluster keeps {UNIT} stopped, too: let that end first "
@@ -144,13 +144,13 @@ def held(host: Connection, manifest: Path, fenced_by: str) -> str:
 
 
 def _others(host: Connection, unit: Unit, manifest: Path, fenced_by: str) -> list[str]:
-    own = {fenced_by, parked.fenced_by(host, manifest)}
+    own = {fenced_by, parked_manifests.fenced_by(host, manifest)}
     return [
         fence
         for fence in unit.fences
         if fence not in own
         and not is_power_run(fence)
-        and not host.call(files.there, parked.kept_path(manifest, fence))
+        and not host.call(files.there, parked_manifests.kept_path(manifest, fence))
     ]
 
 
@@ -172,7 +172,7 @@ def _words(host: Connection, unit: Unit) -> list[str]:
                     raise
     own = unitfile.command(unit, unitfile.lines_of(host, unit))
     return (
-        unitwords.expanded(own.words, unitfile.without_unset(environment, unit.unset))
+        exec_line.expanded(own.words, unitfile.without_unset(environment, unit.unset))
         if own.expands
         else list(own.words)
     )

@@ -8,8 +8,8 @@ from typing import Any
 from requorum.deployments import hostfile, thresholds
 from requorum.deployments.goyaml import document, kubeobject
 from requorum.errors import RequorumError
-from requorum.hosts import programs
 from requorum.hosts.connection import Connection
+from requorum.hosts.system import commands
 
 MAX_DROP_INS = 1000
 _FIND_SECONDS = 20.0
@@ -85,8 +85,8 @@ def _drop_ins(host: Connection, directory: str) -> list[Path]:
     """List the drop-ins in kubelet's order: by name, depth first, without following links to directories."""
     argv = ["find", directory, "-name", "*.conf", "!", "-type", "d", "-print0"]
     try:
-        names = host.call(programs.run, argv, seconds=_FIND_SECONDS, cwd="/").out.split("\0")[:-1]
-    except programs.ProgramError as err:
+        names = host.call(commands.run, argv, seconds=_FIND_SECONDS, cwd="/").out.split("\0")[:-1]
+    except commands.ProgramError as err:
         raise RequorumError(f"{directory}: cannot list kubelet's drop-ins: {err}") from err
     if len(names) > MAX_DROP_INS:
         raise hostfile.OverLimit(directory, f"the directory exceeds the limit of {MAX_DROP_INS} drop-ins")

@@ -9,12 +9,13 @@ import re
 from collections.abc import Iterator
 from pathlib import Path
 
-from requorum.deployments import kubelet, parked
+from requorum.deployments import kubelet, parked_manifests
 from requorum.deployments.staticpod.values import StaticPodDeployment
 from requorum.deployments.values import Deployment
 from requorum.errors import RequorumError
-from requorum.hosts import machine, programs, units
+from requorum.hosts import machine
 from requorum.hosts.connection import Connection
+from requorum.hosts.system import commands, systemd
 
 TIMER = "requorum-kubelet-back"
 BACK_MINUTES = 35
@@ -36,7 +37,7 @@ def kills_in_defragmentation(host: Connection, deployment: Deployment) -> bool:
 def _in_manifest(host: Connection, deployment: Deployment, pattern: re.Pattern[bytes]) -> bool:
     if not isinstance(deployment, StaticPodDeployment):
         return False
-    raw = parked.read(host, Path(deployment.manifest))
+    raw = parked_manifests.read(host, Path(deployment.manifest))
     return bool(pattern.search(raw.replace(b"\0", b"")))  # kubelet also reads UTF-16
 
 
@@ -44,7 +45,7 @@ def defragmenting(host: Connection, deployment: Deployment) -> contextlib.Abstra
     """Pause kubelet if it probes this member. A kubelet that somebody else has stopped stays stopped."""
     if not kills_in_defragmentation(host, deployment):
         return contextlib.nullcontext()
-    states = {unit.active for unit in host.call(units.show, [kubelet.UNIT, f"{TIMER}.timer"])}
+    states = {unit.active for unit in host.call(systemd.show, [kubelet.UNIT, f"{TIMER}.timer"])}
     return paused(host) if states & {"active", "activating"} else contextlib.nullcontext()
 
 
@@ -53,8 +54,8 @@ def set_timer(host: Connection) -> None:
     cancel_timer(host)
     timer = ["systemd-run", "--collect", f"--unit={TIMER}", f"--on-active={BACK_MINUTES}m"]
     try:
-        host.call(programs.run, [*timer, "systemctl", "start", kubelet.UNIT], seconds=machine.SECONDS)
-    except programs.ProgramError as err:
+        host.call(commands.run, [*timer, "systemctl", "start", kubelet.UNIT], seconds=machine.SECONDS)
+    except commands.ProgramError as err:
         raise RequorumError(f"{host.name}: no timer could be set that starts kubelet again: {err}") from err
 
 
@@ -63,12 +64,12 @@ def paused(host: Connection) -> Iterator[None]:
     """Stop kubelet meanwhile; its containers run on. A timer on the host starts it again even if this process is killed."""
     set_timer(host)
     try:
-        host.call(units.stop, kubelet.UNIT)
+        host.call(systemd.stop, kubelet.UNIT)
         yield
     finally:
-        (pending,) = host.call(units.show, [f"{TIMER}.timer"])  # if this fails, the timer starts kubelet
+        (pending,) = host.call(systemd.show, [f"{TIMER}.timer"])  # if this fails, the timer starts kubelet
         if pending.active == "active":  # else a shutdown has come in between
-            host.call(units.start, [kubelet.UNIT], wait=False)
+            host.call(systemd.start, [kubelet.UNIT], wait=False)
         cancel_timer(host)
 
 

@@ -11,7 +11,7 @@ from requorum.deployments import configfile, gosyntax
 from requorum.deployments.config import MemberConfig
 from requorum.deployments.flagnames import KNOWN, WITHOUT_VALUE
 from requorum.errors import RequorumError
-from requorum.hosts.direct import PeerTls
+from requorum.hosts.system.peer_transfer import PeerTls
 
 DEFAULT_QUOTA = 2 << 30
 CERTIFICATES = ("trusted-ca-file", "cert-file", "peer-trusted-ca-file", "peer-cert-file")

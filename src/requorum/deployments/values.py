@@ -75,7 +75,7 @@ class Answers(Protocol):
 
     @property
     def written_to(self) -> tuple[str, ...]:
-        """Where its etcd writes its log, in the words of :func:`requorum.survey.written.read`."""
+        """Where its etcd writes its log, in the words of :func:`requorum.survey.readers.server_log.read`."""
 
     @property
     def programs_in(self) -> str:

@@ -11,7 +11,8 @@ from typing import Any
 
 from requorum.errors import RequorumError
 from requorum.etcd import versions
-from requorum.hosts import bounds, files, programs
+from requorum.hosts import timeouts
+from requorum.hosts.system import commands, files
 
 _VERSION = re.compile(r"(\d+)\.(\d+)\.(\d+)")
 TOOL_SECONDS = 10.0
@@ -49,14 +50,14 @@ class Binaries:
         return self.etcd.startswith("/proc/")
 
 
-@bounds.made_of_parts
+@timeouts.made_of_parts
 def find(folders: Sequence[Path | str], *, of_image: bool = False) -> Binaries:
     """The programs in the first folder that has ``etcd``; raises RequorumError when one is missing or does not run. In an
     image of 3.5 etcdutl may be missing: etcdctl stands for it. A script of that name that starts a container is none: asked
     for its version, it would start a member."""
-    folders = [Path(folder).absolute() for folder in folders or programs.PATH.split(":")]
+    folders = [Path(folder).absolute() for folder in folders or commands.PATH.split(":")]
     for folder in folders:
-        etcd = programs.which("etcd", [folder])
+        etcd = commands.which("etcd", [folder])
         if etcd is not None and not _starts_container(etcd):
             break
     else:
@@ -64,7 +65,7 @@ def find(folders: Sequence[Path | str], *, of_image: bool = False) -> Binaries:
             "etcd is not found in " + ", ".join(str(path) for path in folders),
             hint="name the folder that holds etcd, etcdctl and etcdutl with --etcd-dir DIR (tools: in the inventory)",
         )
-    paths = {name: programs.which(name, [etcd.parent, *folders]) for name in ("etcdctl", "etcdutl")}
+    paths = {name: commands.which(name, [etcd.parent, *folders]) for name in ("etcdctl", "etcdutl")}
     if (
         of_image
         and paths["etcdutl"] is None
@@ -105,10 +106,10 @@ _VERSIONS: dict[Any, str] = {}
 """What programs said of themselves, by their path and the state of their file: a Go program takes long to start."""
 
 
-@bounds.made_of_parts
+@timeouts.made_of_parts
 def version_of(argv: Sequence[str | Path]) -> str:
     """The version that a program prints first; one that has not changed since is not asked again."""
-    stamp = programs.stamp_of(argv[0])
+    stamp = commands.stamp_of(argv[0])
     key = (tuple(str(word) for word in argv), stamp)
     if stamp is None or key not in _VERSIONS:
         _VERSIONS[key] = _asked(argv)
@@ -117,10 +118,10 @@ def version_of(argv: Sequence[str | Path]) -> str:
 
 def _asked(argv: Sequence[str | Path]) -> str:
     try:
-        output = programs.run(argv, seconds=TOOL_SECONDS).out
-    except programs.ProgramError as err:
+        output = commands.run(argv, seconds=TOOL_SECONDS).out
+    except commands.ProgramError as err:
         raise RequorumError(str(err), hint="is this the right program for this machine?") from err
     match = _VERSION.search(output)
     if match is None:
-        raise RequorumError(f"{argv[0]} does not print a version: {programs.last_line(output)!r}")
+        raise RequorumError(f"{argv[0]} does not print a version: {commands.last_line(output)!r}")
     return match.group(0)

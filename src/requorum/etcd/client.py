@@ -7,8 +7,9 @@ from collections.abc import Sequence
 from typing import Any
 
 from requorum.etcd.binaries import Binaries
-from requorum.hosts import bounds, programs
+from requorum.hosts import timeouts
 from requorum.hosts.credentials import Credentials
+from requorum.hosts.system import commands
 
 DIAL_SECONDS = 3.0
 LOGIN_SECONDS = 10.0
@@ -30,8 +31,8 @@ def client_flags(endpoint: str, ca: str, cert: str, key: str) -> list[str]:
     return flags
 
 
-@bounds.made_of_parts
-@bounds.within(7200.0)
+@timeouts.made_of_parts
+@timeouts.within(7200.0)
 def ctl(
     binaries: Binaries,
     flags: Sequence[str],
@@ -52,11 +53,11 @@ def ctl(
     elif login:
         argv += [f"--cert={login.cert}", f"--key={login.key}"]
     argv += [f"--command-timeout={seconds:.0f}s", f"--dial-timeout={dial:.0f}s", *words]
-    return programs.run(argv, seconds=seconds + dial + 2, env=env, cwd=cwd).out
+    return commands.run(argv, seconds=seconds + dial + 2, env=env, cwd=cwd).out
 
 
-@bounds.made_of_parts
-@bounds.within(7200.0)
+@timeouts.made_of_parts
+@timeouts.within(7200.0)
 def ctl_json(
     binaries: Binaries,
     flags: Sequence[str],
@@ -71,4 +72,4 @@ def ctl_json(
     try:
         return json.loads(printed)
     except ValueError as err:
-        raise programs.ProgramError([binaries.etcdctl, *flags, *words], "did not print JSON", printed) from err
+        raise commands.ProgramError([binaries.etcdctl, *flags, *words], "did not print JSON", printed) from err

@@ -14,14 +14,17 @@ from pathlib import Path
 from typing import IO, ParamSpec, Protocol, Self, TypeVar
 
 from requorum.errors import Unreachable
-from requorum.hosts import activity, bundle, busy, logins, openssh, system, trace
-from requorum.hosts.address import Address
-from requorum.hosts.channel import Channel
+from requorum.hosts import activity, trace
 from requorum.hosts.credentials import Credentials
-from requorum.hosts.everywhere import at_once
-from requorum.hosts.interpreters import Interpreters, read_greeting
-from requorum.hosts.rootshells import RootShells
-from requorum.hosts.shell import Shell, tag_of
+from requorum.hosts.parallel import at_once
+from requorum.hosts.rpc import bundle
+from requorum.hosts.rpc.client import Channel
+from requorum.hosts.rpc.interpreters import Interpreters, read_greeting
+from requorum.hosts.shell.connection import Shell, tag_of
+from requorum.hosts.shell.root_shells import RootShells
+from requorum.hosts.ssh import client, logins
+from requorum.hosts.ssh.address import Address
+from requorum.hosts.system import capabilities, flock
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -33,7 +36,7 @@ _MAX_TMPDIR_BYTES = 64
 """A socket's path has at most 103 bytes on macOS and 107 on Linux. Our names take up to 18, and ssh appends 17."""
 _EARLIER_WORK = "the end of an earlier connection's work"
 SUDO_UNRESOLVED = (
-    f"sudo is unable to resolve the host's name, so each sudo call may wait for DNS; {openssh.RESOLVE_HINT}"
+    f"sudo is unable to resolve the host's name, so each sudo call may wait for DNS; {client.RESOLVE_HINT}"
 )
 
 
@@ -103,16 +106,16 @@ class Here:
     def hold(self, path: str) -> None:
         """Be the only process here that acts with this file."""
         with activity.waiting(self.name, lambda: _EARLIER_WORK):
-            busy.wait(self.name, lambda: busy.hold(path), self._tell)
+            flock.wait(self.name, lambda: flock.hold(path), self._tell)
         self._held.append(path)
 
     def close(self) -> None:
         """Let others act."""
         while self._held:
-            busy.let_go(self._held.pop())
+            flock.let_go(self._held.pop())
 
 
-def _send_agent(session: openssh.Session) -> None:
+def _send_agent(session: client.Session) -> None:
     """Send the agent's code. If the session has ended, reading its answer tells why."""
     raw = bundle.made()
     with contextlib.suppress(OSError, ValueError):
@@ -135,8 +138,8 @@ class OverSsh:
         self._gate = threading.Lock()
         self._channel: Channel | None = None
         self._shell: Shell | None = None
-        self._master: openssh.Session | None = None
-        self._begun: openssh.Session | None = None
+        self._master: client.Session | None = None
+        self._begun: client.Session | None = None
         self._held: list[str] = []
         self._tag = ""
         self._master_tag = ""
@@ -189,7 +192,7 @@ class OverSsh:
 
     def _wait(self, channel: Channel, path: str) -> None:
         with activity.waiting(self.name, lambda: _EARLIER_WORK):
-            busy.wait(self.name, lambda: channel.call(busy.hold, (path,), {}), self._tell)
+            flock.wait(self.name, lambda: channel.call(flock.hold, (path,), {}), self._tell)
 
     def _hold_without_python(self, shell: Shell, paths: Collection[str]) -> None:
         """Wait for other connections that hold any of ``paths``, then show in the tag of all later work that this one does."""
@@ -205,7 +208,7 @@ class OverSsh:
 
     def _on_error_line(self, line: str) -> None:
         self._pythons.note(line)
-        if line.startswith(openssh.UNRESOLVED) and not self.sudo_unresolved:
+        if line.startswith(client.UNRESOLVED) and not self.sudo_unresolved:
             self.sudo_unresolved = True
             self._tell(f"warning: {self.name}: {SUDO_UNRESOLVED}")
 
@@ -221,11 +224,11 @@ class OverSsh:
             self.control.unlink()
         self._master_tag = secrets.token_hex(8)
         self._tag = tag_of(self._master_tag)
-        argv = openssh.client_args(self.address, self.control, master=True)
+        argv = client.client_args(self.address, self.control, master=True)
         script = "echo $$; exec cat > /dev/null"
-        command = openssh.as_root(script, [], password=bool(self.password), tag=self._tag)
+        command = client.as_root(script, [], password=bool(self.password), tag=self._tag)
         master = self._start_master(argv, command)
-        timer = openssh.killer(master, HELLO_SECONDS)
+        timer = client.killer(master, HELLO_SECONDS)
         with activity.waiting(self.name, self._login_stage):
             ready = master.stdout.readline(4096)
         timer.cancel()
@@ -235,7 +238,7 @@ class OverSsh:
         self._master_pid = int(ready)
         self._adopt_master(master)
 
-    def _adopt_master(self, master: openssh.Session) -> None:
+    def _adopt_master(self, master: client.Session) -> None:
         try:
             self._shells.prepare()
             if self._held and self._shell is not None:
@@ -252,25 +255,25 @@ class OverSsh:
                 self._begun = self._log_in()
                 threading.Thread(target=_send_agent, args=(self._begun,), daemon=True).start()
 
-    def _log_in(self) -> openssh.Session:
+    def _log_in(self) -> client.Session:
         """Start ssh, and through it a Python that waits for the agent's code."""
-        argv = openssh.client_args(self.address, self.control, master=True)
+        argv = client.client_args(self.address, self.control, master=True)
         with contextlib.suppress(FileNotFoundError):
             self.control.unlink()  # of a master that died
         trace.command("this machine", argv)
         self._master_tag = secrets.token_hex(8)
-        words = [bundle.BOOT, f"{openssh.TAG}={tag_of(self._master_tag)}"]
-        command = openssh.as_root(self._pythons.script(), words, password=bool(self.password))
+        words = [bundle.BOOT, f"{client.TAG}={tag_of(self._master_tag)}"]
+        command = client.as_root(self._pythons.script(), words, password=bool(self.password))
         return self._start_master(argv, command)
 
-    def _start_master(self, argv: list[str], command: str) -> openssh.Session:
-        return logins.start(lambda: openssh.Session(argv, command, self.password, self._on_error_line), self.control)
+    def _start_master(self, argv: list[str], command: str) -> client.Session:
+        return logins.start(lambda: client.Session(argv, command, self.password, self._on_error_line), self.control)
 
-    def _open(self) -> tuple[openssh.Session, bool]:
+    def _open(self) -> tuple[client.Session, bool]:
         """Log in; return the session, and whether an agent has said hello on it."""
         begun, self._begun = self._begun, None
         session = begun or self._log_in()
-        timer = openssh.killer(session, HELLO_SECONDS)
+        timer = client.killer(session, HELLO_SECONDS)
         try:
             with activity.waiting(self.name, self._login_stage):
                 if begun is None:
@@ -307,7 +310,7 @@ class OverSsh:
         if isinstance(channel, Shell):
             reading = channel.read_from(path, offset)
         else:
-            reading = openssh.read_from(self._session, self.name, path, offset)
+            reading = client.read_from(self._session, self.name, path, offset)
         with activity.waiting(self.name, lambda: f"read {path}"), reading as stream:
             yield stream
 
@@ -317,15 +320,15 @@ class OverSsh:
         self._connected()
         with (
             activity.waiting(self.name, lambda: f"write {path}"),
-            openssh.append_to(self._session, self.name, path) as stream,
+            client.append_to(self._session, self.name, path) as stream,
         ):
             yield stream
 
-    def _session(self, script: str, words: Sequence[str], *, tagged: bool = True) -> openssh.Session:
+    def _session(self, script: str, words: Sequence[str], *, tagged: bool = True) -> client.Session:
         """Start a script as root. An open shell is not ``tagged``, only its scripts are: nobody waits for an idle one."""
-        argv = openssh.client_args(self.address, self.control, master=False)
-        command = openssh.as_root(script, words, password=bool(self.password), tag=self._tag if tagged else "")
-        return openssh.Session(argv, command, self.password)
+        argv = client.client_args(self.address, self.control, master=False)
+        command = client.as_root(script, words, password=bool(self.password), tag=self._tag if tagged else "")
+        return client.Session(argv, command, self.password)
 
     def close(self) -> None:
         """End the agent and with it the connection."""
@@ -354,7 +357,7 @@ class Connections:
 
     def __init__(self, addresses: Mapping[str, Address], password: str = "", tell: Tell = str) -> None:
         if local := [name for name, address in addresses.items() if address.local]:
-            system.require_linux(f"a local host ({', '.join(local)})")
+            capabilities.require_linux(f"a local host ({', '.join(local)})")
         self._folder = socket_directory() if len(local) < len(addresses) else None
         folder = Path(self._folder.name) if self._folder else Path()
         self._all: dict[str, Connection] = {

@@ -4,8 +4,8 @@ import os
 import re
 from pathlib import Path
 
-from requorum.hosts import files, programs
 from requorum.hosts.connection import Connection
+from requorum.hosts.system import commands, files
 
 
 def fault(host: Connection, command: str, search_path: str) -> str:
@@ -21,4 +21,4 @@ def fault(host: Connection, command: str, search_path: str) -> str:
 
 def _find(host: Connection, command: str, search_path: str) -> Path | None:
     directory, name = os.path.split(command)
-    return host.call(programs.which, name, [os.path.join("/", directory)] if directory else search_path.split(":"))
+    return host.call(commands.which, name, [os.path.join("/", directory)] if directory else search_path.split(":"))

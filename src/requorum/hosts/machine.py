@@ -7,8 +7,8 @@ from pathlib import Path
 
 from requorum import shellwords
 from requorum.errors import RequorumError
-from requorum.hosts import files, programs, system
 from requorum.hosts.connection import Connection, Here
+from requorum.hosts.system import capabilities, commands, files
 
 SECONDS = 10.0
 LATER_SECONDS = 5
@@ -34,17 +34,17 @@ class TimeService:
     fault: str = ""
 
 
-def probe(host: Connection, *argv: str) -> programs.Completed:
+def probe(host: Connection, *argv: str) -> commands.Completed:
     """Run a program in the C locale, and return its output. Raises ProgramError."""
     plainly = ("sh", "-c", '"$@" || exit 1', "sh", *argv)  # ip fails with 255, as ssh does when it loses a host
-    return host.call(programs.run, plainly, seconds=SECONDS, env={"LC_ALL": "C"})
+    return host.call(commands.run, plainly, seconds=SECONDS, env={"LC_ALL": "C"})
 
 
 def output(host: Connection, *argv: str) -> str:
     """Run a program whose failure does not matter; the output is then empty. Use :func:`probe` to ask a question."""
     try:
         return probe(host, *argv).out
-    except programs.ProgramError:
+    except commands.ProgramError:
         return ""
 
 
@@ -55,7 +55,7 @@ def boot_id(host: Connection) -> str:
 
 def is_this_one(host: Connection) -> bool:
     """Return whether requorum itself runs on a host, even if it reaches that host by ssh. Raises OSError."""
-    return host.local or (system.has_proc() and boot_id(host) == boot_id(Here()))
+    return host.local or (capabilities.has_proc() and boot_id(host) == boot_id(Here()))
 
 
 def time_service(host: Connection) -> TimeService:
@@ -65,8 +65,8 @@ def time_service(host: Connection) -> TimeService:
         return TimeService(synchronised=good, says=f"chrony is {'' if good else 'not '}synchronised")
     try:
         answer = probe(host, "timedatectl", "show", "--value", "--property=NTPSynchronized").out.strip()
-    except programs.ProgramError as err:
-        answer = programs.last_line(err.detail) or err.what
+    except commands.ProgramError as err:
+        answer = commands.last_line(err.detail) or err.what
     if answer not in ("yes", "no"):
         return TimeService(fault=f"no time service answers; timedatectl: {answer or 'no output'}")
     good = answer == "yes"
@@ -76,7 +76,7 @@ def time_service(host: Connection) -> TimeService:
 def power_off(host: Connection, *, later: bool = False) -> None:
     """Power a host off, even against a block inhibitor. Raises ProgramError, or Lost if the host goes down at once."""
     timer = ["systemd-run", f"--on-active={LATER_SECONDS}", "--timer-property=AccuracySec=1s"] if later else []
-    host.call(programs.run, [*timer, "sh", "-c", " || ".join(POWER_OFF)], seconds=SECONDS)
+    host.call(commands.run, [*timer, "sh", "-c", " || ".join(POWER_OFF)], seconds=SECONDS)
 
 
 def clients(host: Connection, port: int) -> tuple[str, ...]:
@@ -114,9 +114,9 @@ def let_in(host: Connection, port: int) -> None:
         argv = ["ip", family, "rule", "del", *rule(port)]
         try:
             probe(host, *argv)
-        except programs.ProgramError as err:  # usually because there is no such rule
+        except commands.ProgramError as err:  # usually because there is no such rule
             if re.search(rf"(?m)^7:.* sport {port} prohibit", output(host, "ip", family, "rule")):
                 raise RequorumError(
-                    f"{host.name}: port {port} is still closed to clients: {programs.last_line(err.detail) or err.what}",
+                    f"{host.name}: port {port} is still closed to clients: {commands.last_line(err.detail) or err.what}",
                     hint=f"on {host.name}, run: {shellwords.join(argv)}",
                 ) from err

@@ -16,12 +16,14 @@ from pathlib import Path
 from typing import TypeVar
 
 from requorum.errors import RequorumError
-from requorum.hosts import activity, logins, openssh, programs, trace
-from requorum.hosts.address import Address
+from requorum.hosts import activity, trace
 from requorum.hosts.connection import HELLO_SECONDS, Connection, Here, socket_directory
-from requorum.hosts.everywhere import at_once, process_limit
-from requorum.hosts.rootshells import RootShells
-from requorum.hosts.shell import Shell
+from requorum.hosts.parallel import at_once, process_limit
+from requorum.hosts.shell.connection import Shell
+from requorum.hosts.shell.root_shells import RootShells
+from requorum.hosts.ssh import client, logins
+from requorum.hosts.ssh.address import Address
+from requorum.hosts.system import commands
 
 R = TypeVar("R")
 
@@ -43,10 +45,10 @@ def sweep(
         return dict(zip(names, found, strict=True))
 
     share = (deadline - time.monotonic()) / 2 * limit / max(len(addresses), 1)
-    if len(addresses) <= limit or share >= openssh.CONNECT_SECONDS:
+    if len(addresses) <= limit or share >= client.CONNECT_SECONDS:
         return visit([*addresses], settings)
     results = visit([*addresses], replace(settings, connect_seconds=share, retry_seconds=share))
-    again = [name for name, result in results.items() if isinstance(result, openssh.NoAnswer | openssh.Dropped)]
+    again = [name for name, result in results.items() if isinstance(result, client.NoAnswer | client.Dropped)]
     retried = visit(again, replace(settings, deadline=(time.monotonic() + deadline) / 2))
     return results | {name: result for name, result in retried.items() if not isinstance(result, TimeoutError)}
 
@@ -55,7 +57,7 @@ def sweep(
 class _Settings:
     password: str = field(repr=False)
     deadline: float
-    connect_seconds: float = openssh.CONNECT_SECONDS
+    connect_seconds: float = client.CONNECT_SECONDS
     retry_seconds: float = math.inf
 
 
@@ -66,23 +68,21 @@ def _visit(name: str, address: Address, job: Callable[[Connection], R], settings
     try:
         with contextlib.ExitStack() as cleanup, activity.waiting(name, lambda: "ssh"):
             result = job(Here(name) if address.local else _connect(name, address, settings, cleanup))
-    except (RequorumError, OSError, programs.ProgramError) as err:
+    except (RequorumError, OSError, commands.ProgramError) as err:
         result = err.with_traceback(None)  # thousands of tracebacks would keep their sessions in memory
     # A job cannot tell a session that the deadline has ended from a host that went away.
     return result if time.monotonic() < settings.deadline else TimeoutError("the time ran out")
 
 
 def _connect(name: str, address: Address, settings: _Settings, cleanup: contextlib.ExitStack) -> Shell:
-    def log_in(script: str, words: Sequence[str]) -> openssh.Session:
-        command = openssh.as_root(script, words, password=bool(settings.password))
+    def log_in(script: str, words: Sequence[str]) -> client.Session:
+        command = client.as_root(script, words, password=bool(settings.password))
         with contextlib.ExitStack() as attempt:
             control = Path(attempt.enter_context(socket_directory()), "0")
             timeout = math.ceil(max(settings.connect_seconds, logins.LIMITER.overdue_seconds))
-            argv = openssh.client_args(address, control, master=True, first=[f"ConnectTimeout={timeout}"])
+            argv = client.client_args(address, control, master=True, first=[f"ConnectTimeout={timeout}"])
             trace.command("this machine", argv)
-            session = logins.start(
-                lambda: openssh.Session(argv, command, settings.password), control, settings.deadline
-            )
+            session = logins.start(lambda: client.Session(argv, command, settings.password), control, settings.deadline)
             attempt.callback(session.end)
             attempt.callback(_kill, session)
             if math.isfinite(settings.deadline):
@@ -94,7 +94,7 @@ def _connect(name: str, address: Address, settings: _Settings, cleanup: contextl
                 return session
         raise session.failure(name, address)
 
-    def opener(script: str, words: Sequence[str]) -> openssh.Session:
+    def opener(script: str, words: Sequence[str]) -> client.Session:
         give_up = min(settings.deadline, time.monotonic() + settings.retry_seconds)
         return logins.retrying(lambda: log_in(script, words), give_up)
 
@@ -103,7 +103,7 @@ def _connect(name: str, address: Address, settings: _Settings, cleanup: contextl
     return Shell(name, opener, shells)
 
 
-def _kill(session: openssh.Session) -> None:
+def _kill(session: client.Session) -> None:
     """End ssh and its proxy command, which would otherwise wait for a dead host for minutes."""
     with contextlib.suppress(OSError):
         os.killpg(session.process.pid, signal.SIGKILL)

@@ -7,7 +7,8 @@ import shlex
 from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
 
-from requorum.hosts import activity, programs
+from requorum.hosts import activity
+from requorum.hosts.system import commands
 
 _LOG = logging.getLogger("requorum.calls")
 _NAME = re.compile(r"/\S*|\S+\.service|https?://[^\s@]+")
@@ -28,7 +29,7 @@ def _words(function: Callable[..., object], args: Sequence[object]) -> list[str]
     name = f"{function.__module__.rpartition('.')[2]}.{function.__name__}"
     if name.startswith("client.ctl"):
         return ["etcdctl", *words]
-    return words if function is programs.run else [name, *filter(_NAME.fullmatch, words)]
+    return words if function is commands.run else [name, *filter(_NAME.fullmatch, words)]
 
 
 def _action(function: Callable[..., object], args: Sequence[object]) -> str:

@@ -14,10 +14,10 @@ from pathlib import Path
 from typing import IO
 
 from requorum.errors import RequorumError
-from requorum.hosts import direct, files
 from requorum.hosts.connection import Connection
-from requorum.hosts.direct import PeerTls
-from requorum.hosts.everywhere import at_once
+from requorum.hosts.parallel import at_once
+from requorum.hosts.system import files, peer_transfer
+from requorum.hosts.system.peer_transfer import PeerTls
 
 Tell = Callable[[str, int, int], None]
 """Told the host, how many bytes have gone there, and of how many."""
@@ -85,9 +85,9 @@ class Peer:
 def straight(source: Peer, path: str, targets: Sequence[tuple[Peer, str]], sha256: str, tell: Tell) -> list[Peer]:
     """Copy a file from a member's host straight to others'; returns those that it could not be brought to this way."""
     size = source.host.call(files.size_of, path)
-    token = secrets.token_bytes(direct.TOKEN_BYTES)
+    token = secrets.token_bytes(peer_transfer.TOKEN_BYTES)
     try:
-        port = source.host.call(direct.offer, path, source.address, source.port, source.tls, token, len(targets))
+        port = source.host.call(peer_transfer.offer, path, source.address, source.port, source.tls, token, len(targets))
     except RequorumError:
         return [peer for peer, _ in targets]
 
@@ -97,7 +97,7 @@ def straight(source: Peer, path: str, targets: Sequence[tuple[Peer, str]], sha25
         watch = threading.Thread(target=_watch, args=(peer.host, part, size, ended, tell), daemon=True)
         watch.start()
         try:
-            found = peer.host.call(direct.take, source.address, port, peer.tls, token, part, size)
+            found = peer.host.call(peer_transfer.take, source.address, port, peer.tls, token, part, size)
             return peer.host.call(files.finish_part, part, Path(target), sha256, found)
         except (RequorumError, OSError):
             return False
@@ -107,7 +107,7 @@ def straight(source: Peer, path: str, targets: Sequence[tuple[Peer, str]], sha25
     try:
         arrived = at_once(lambda pair: one(*pair), targets)
     finally:
-        source.host.call(direct.withdraw, port)
+        source.host.call(peer_transfer.withdraw, port)
     return [peer for (peer, _), done in zip(targets, arrived, strict=True) if not done]
 
 

@@ -9,7 +9,7 @@ from pathlib import Path
 from requorum.deployments.staticpod.values import NamedPod
 from requorum.deployments.systemd.values import NamedUnit
 from requorum.errors import UsageError
-from requorum.hosts.address import Address
+from requorum.hosts.ssh.address import Address
 from requorum.inventory import ansible_hooks, detect, hooks, owners
 from requorum.inventory import inventory as own
 from requorum.inventory.ansible import inventory as ansible

@@ -27,8 +27,8 @@ from pathlib import Path
 from requorum import input_files
 from requorum.deployments.values import NAMED, Named
 from requorum.errors import UsageError
-from requorum.hosts.address import HERE, Address
 from requorum.hosts.location import location
+from requorum.hosts.ssh.address import HERE, Address
 from requorum.inventory import hooks, limits, own_yaml
 from requorum.inventory.fields import Field, Invalid, WrongType
 from requorum.inventory.yaml_tree import Node

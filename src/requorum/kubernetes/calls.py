@@ -7,8 +7,8 @@ from collections.abc import Mapping, Sequence
 from typing import Any
 
 from requorum.errors import RequorumError
-from requorum.hosts import programs
-from requorum.hosts.bounds import made_of_parts, within
+from requorum.hosts.system import commands
+from requorum.hosts.timeouts import made_of_parts, within
 
 _WITH_INPUT = 'input=$1; shift; printf %s "$input" | "$@"'
 
@@ -17,7 +17,7 @@ _WITH_INPUT = 'input=$1; shift; printf %s "$input" | "$@"'
 @made_of_parts
 def kubectl_get(argv: Sequence[str], *, fields: Mapping[str, Any], env: Mapping[str, str], seconds: float) -> str:
     """Run kubectl and return only ``fields`` of the JSON that it prints. The API server cannot select fields itself."""
-    output = programs.run(argv, seconds=seconds, env=env).out
+    output = commands.run(argv, seconds=seconds, env=env).out
     try:
         return json.dumps(select(json.loads(output), fields), separators=(",", ":"))
     except (ValueError, RecursionError) as err:
@@ -42,4 +42,4 @@ def kubectl_patch(argv: Sequence[str], *, nodes: Sequence[str], env: Mapping[str
     throttles objects that it reads from standard input.
     """
     stubs = "\n".join(json.dumps({"apiVersion": "v1", "kind": "Node", "metadata": {"name": name}}) for name in nodes)
-    programs.run(["sh", "-c", _WITH_INPUT, "sh", stubs, *argv, "--filename=-"], seconds=seconds, env=env)
+    commands.run(["sh", "-c", _WITH_INPUT, "sh", stubs, *argv, "--filename=-"], seconds=seconds, env=env)

@@ -6,8 +6,8 @@ import threading
 from collections.abc import Callable, Iterator, Sequence
 from typing import Any
 
-from requorum.hosts import programs
-from requorum.hosts.everywhere import at_once, process_limit
+from requorum.hosts.parallel import at_once, process_limit
+from requorum.hosts.system import commands
 from requorum.kubernetes import nodes
 from requorum.kubernetes.kubectl import Kubectl
 from requorum.kubernetes.objects import MANAGER, Object
@@ -34,14 +34,14 @@ def change(kubectl: Kubectl, targets: Sequence[Object], *, cordon: bool, go_on: 
     batch, and raises to stop the work.
     """
     stopped = threading.Event()
-    rejections: list[programs.ProgramError] = []
+    rejections: list[commands.ProgramError] = []
 
     def send(batch: tuple[list[str], str]) -> None:
         try:
             if not stopped.is_set():
                 go_on()
                 kubectl.patch_nodes(*batch)
-        except programs.ExitedNonZero as err:
+        except commands.ExitedNonZero as err:
             rejections.append(err)
         except BaseException:
             stopped.set()  # every further batch would wait for the same timeout

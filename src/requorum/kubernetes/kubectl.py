@@ -14,15 +14,16 @@ import msgspec
 
 from requorum import decoding
 from requorum.errors import RequorumError
-from requorum.hosts import containers, files, programs, trace
+from requorum.hosts import trace
 from requorum.hosts.connection import Connection, Here
+from requorum.hosts.system import commands, cri, files
 from requorum.kubernetes import calls
 from requorum.kubernetes.objects import MANAGER, Object, Page, fields_of
 
 T = TypeVar("T")
 ADMIN = "/etc/kubernetes/admin.conf"
 SECONDS = 30.0
-DIRECTORIES = (*containers.FOLDERS, "/snap/bin")
+DIRECTORIES = (*cri.FOLDERS, "/snap/bin")
 PAGE_SIZE = 250
 MAX_PAGES = 2000
 """Ends a list whose server never stops sending continue tokens."""
@@ -40,7 +41,7 @@ class Kubectl:
 
     def run(self, *words: str, seconds: float = SECONDS) -> str:
         """Return kubectl's output; raises ProgramError."""
-        return self.host.call(programs.run, self._argv(*words), seconds=seconds, env=self._env()).out
+        return self.host.call(commands.run, self._argv(*words), seconds=seconds, env=self._env()).out
 
     def patch_nodes(self, names: Sequence[str], patch: str) -> None:
         """Apply a merge patch to each node. Raises ProgramError; a rejected patch does not stop the others."""
@@ -72,8 +73,8 @@ class Kubectl:
         """Turn a failed call or an unreadable answer into a RequorumError that names this kubectl."""
         try:
             yield
-        except programs.ProgramError as err:
-            raise RequorumError(f"{self}: {programs.last_line(err.detail) or err.what}") from err
+        except commands.ProgramError as err:
+            raise RequorumError(f"{self}: {commands.last_line(err.detail) or err.what}") from err
         except (msgspec.DecodeError, ValueError, RecursionError) as err:
             raise RequorumError(f"{self}: its answer cannot be read: {err}") from err
 

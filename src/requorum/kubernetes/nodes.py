@@ -3,7 +3,7 @@
 import math
 from collections.abc import Iterator
 
-from requorum.hosts import programs
+from requorum.hosts.system import commands
 from requorum.kubernetes.kubectl import SECONDS, Kubectl
 from requorum.kubernetes.objects import Object
 
@@ -39,9 +39,9 @@ def drain(kubectl: Kubectl, name: str, seconds: float) -> str:
     """Evict a node's pods for so long; returns what holds it up, empty when it is drained."""
     try:
         kubectl.run("drain", *DRAIN, f"--timeout={math.ceil(seconds)}s", "--", name, seconds=seconds + SECONDS)
-    except programs.ProgramError as err:
+    except commands.ProgramError as err:
         budget = [line for line in err.detail.splitlines() if "disruption budget" in line]
-        return programs.last_line(budget[0] if budget else err.detail) or err.what
+        return commands.last_line(budget[0] if budget else err.detail) or err.what
     return ""
 
 

@@ -14,6 +14,8 @@ is a :class:`requorum.errors.RequorumError`, which says what happened where, wha
 import importlib
 from types import ModuleType
 
+from requorum.aliases import ALIASES
+
 MODULES = (
     "after_recovery",
     "blockers",
@@ -30,6 +32,7 @@ MODULES = (
     "inspect",
     "machines",
     "maintain",
+    "multi_cluster",
     "operator",
     "plan",
     "ready",
@@ -45,7 +48,6 @@ MODULES = (
     "startup",
     "status",
     "survey",
-    "together",
     "undo",
     "ups",
     "workers",
@@ -54,7 +56,7 @@ MODULES = (
 
 def __getattr__(name: str) -> ModuleType:
     """Import a module when it is first asked for: a first answer should not wait for what it does not need."""
-    if name not in MODULES:
+    if name not in MODULES and f"operations.{name}" not in ALIASES:
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
     return importlib.import_module(f"{__name__}.{name}")
 

@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import TypeVar, cast
 
 from requorum.errors import RequorumError, UsageError
-from requorum.hosts import hookprocess
+from requorum.hosts import hook_process
 from requorum.hosts.connection import Connections
 from requorum.inventory import find
 from requorum.inventory.hooks import CONTROL_PLANE, LOCAL, Hook
@@ -21,14 +21,17 @@ from requorum.inventory.inventory import Inventory
 from requorum.operations import hosts
 from requorum.operations.hosts import Where, World
 from requorum.operations.operator import Operator, Watch
-from requorum.procedures.values import Plan, Step, StepKind
+from requorum.procedures.model import Plan, Step, StepKind
 from requorum.reasons import Reason, add_warnings, reasons_of
 from requorum.reports.hooks import HookResult, Hooks, HookState
 from requorum.reports.power import Startup
 from requorum.reports.runs import Recovery
-from requorum.run import hook_facts, hook_journal, hook_origin, hook_readiness
-from requorum.run import journal as journals
-from requorum.run.journal import Journal
+from requorum.run.hooks import environment
+from requorum.run.hooks import journal as hooks_journal
+from requorum.run.hooks import origin as hooks_origin
+from requorum.run.hooks import readiness as hooks_readiness
+from requorum.run.state import journal as journals
+from requorum.run.state.journal import Journal
 from requorum.warning_codes import WarningCode
 
 R = TypeVar("R", Recovery, Startup)
@@ -48,12 +51,12 @@ def finish(report: R, at: Where, operator: Operator, *, planned_now: bool = Fals
     expected, inventory = True, None
     try:
         plan: Plan = journals.load_plan(report.run)
-        expected = bool(plan.hooks or hook_origin.recall(plan.run))
+        expected = bool(plan.hooks or hooks_origin.recall(plan.run))
         if plan.kind == "replace member" or not (expected or (at.inventory_path and not planned_now)):
             return report
         inventory = inventory_of(plan, at)
         if not inventory.after_recovery.hooks:
-            if hook_origin.recall(plan.run):
+            if hooks_origin.recall(plan.run):
                 raise UsageError(f"{inventory.path} no longer lists any")
             if expected:
                 at.tell(f"note: the plan lists hooks and {inventory.path} does not, so none are run")
@@ -66,7 +69,7 @@ def finish(report: R, at: Where, operator: Operator, *, planned_now: bool = Fals
             return report
         why = str(err) or "interrupted"
         return add_warnings(
-            report, _unfinished(report.run, at, why, needs_inventory=not hook_origin.recall(report.run))
+            report, _unfinished(report.run, at, why, needs_inventory=not hooks_origin.recall(report.run))
         )
     return add_warnings(replace(report, hooks=done.hooks), *reasons_of(done))
 
@@ -104,7 +107,7 @@ def _plans_hooks(run: str) -> bool:
     try:
         return bool(journals.load_plan(run).hooks)
     except UsageError:
-        return hook_origin.recall(run) is not None
+        return hooks_origin.recall(run) is not None
 
 
 def inventory_of(plan: Plan, at: Where) -> Inventory:
@@ -112,7 +115,7 @@ def inventory_of(plan: Plan, at: Where) -> Inventory:
 
     Raises UsageError if it cannot be read, or if it may belong to another cluster.
     """
-    origin = hook_origin.recall(plan.run)
+    origin = hooks_origin.recall(plan.run)
     named = "" if at.cluster == hosts.ALL else at.cluster
     path = Path(origin.path) if origin and not (at.typed and at.inventory_path) else at.inventory_path
     inventory = find.open_inventory(
@@ -138,7 +141,7 @@ def inherit(inventory: Inventory, earlier: Plan, at: Where) -> Inventory:
     try:
         return replace(inventory, after_recovery=inventory_of(earlier, at).after_recovery)
     except RequorumError as err:
-        if hook_origin.recall(earlier.run):
+        if hooks_origin.recall(earlier.run):
             at.tell(f"warning: the after-recovery hooks cannot be read, and will not run: {err.message}")
         return inventory
 
@@ -159,7 +162,7 @@ def run(
     Waits up to ``wait`` seconds for one API server, or for all if ``need_all``. Hosts in ``without`` are not contacted.
     Raises RequorumError if the run's journal does not allow hooks.
     """
-    if hook_facts.MARKER in os.environ:
+    if environment.MARKER in os.environ:
         raise UsageError("a hook called requorum, and hooks do not start other hooks")
     hooks = inventory.after_recovery.hooks
     workers = [host for host in inventory.workers if any(hook.run_on == host.name for hook in hooks)]
@@ -167,9 +170,9 @@ def run(
     with hosts.connected(addresses, at, without) as connections:
         journal = journals.load(plan.run, connections, hosts.absent(connections, without))
         _gate_finished(journal)
-        hook_origin.remember(plan.run, inventory)
+        hooks_origin.remember(plan.run, inventory)
         pending = (
-            number for number, hook in enumerate(hooks) if repeat or not hook_journal.has_succeeded(journal, hook)
+            number for number, hook in enumerate(hooks) if repeat or not hooks_journal.has_succeeded(journal, hook)
         )
         first = next(pending, len(hooks))
         results = [_without_running(hook, "succeeded-earlier") for hook in hooks[:first]]
@@ -203,11 +206,11 @@ def _without_running(hook: Hook, state: HookState) -> HookResult:
 
 def _wait_ready(
     journal: Journal, connections: Connections, watch: Watch, seconds: float, *, need_all: bool
-) -> hook_readiness.Readiness:
+) -> hooks_readiness.Readiness:
     row, deadline = Step(id="hooks/ready", kind=_ROW_KIND, member="", host="cluster"), time.monotonic() + seconds
     watch.step(row, "begins", "until the cluster is ready")
     while True:
-        readiness = hook_readiness.look(journal, connections, need_all=need_all)
+        readiness = hooks_readiness.look(journal, connections, need_all=need_all)
         if not readiness.obstacle or watch.interrupted() or time.monotonic() > deadline:
             watch.step(row, "failed" if readiness.obstacle else "done", "" if readiness.obstacle else "ready")
             return readiness
@@ -230,7 +233,7 @@ class _Runner:
             if self.watch.interrupted():
                 raise RequorumError("interrupted")
             host = self._host(hook)
-            hook_journal.begin(self.journal, hook, host)
+            hooks_journal.begin(self.journal, hook, host)
         except RequorumError as err:
             return _without_running(hook, "not-run"), f"hook {hook.name} did not run: {err.message}"
         row, began = Step(id=f"hook/{hook.name}", kind=_ROW_KIND, member="", host=hook.name), time.monotonic()
@@ -243,10 +246,10 @@ class _Runner:
             state=state,
             status=status,
             seconds=round(time.monotonic() - began, 3),
-            output_file=hook_journal.keep_output(self.journal, hook, output),
+            output_file=hooks_journal.keep_output(self.journal, hook, output),
         )
         with contextlib.suppress(RequorumError):  # without this line the hook is only run again
-            hook_journal.end(self.journal, hook, state, status)
+            hooks_journal.end(self.journal, hook, state, status)
         self.watch.step(row, "failed" if fault else "done", fault or f"on {place}")
         return result, fault and f"hook {hook.name} on {place} {fault}"
 
@@ -264,16 +267,16 @@ class _Runner:
 
     def _attempt(self, hook: Hook, host: str) -> tuple[HookState, int | None, str, str]:
         """Return a hook's state, exit status and output, and a description of its failure."""
-        env, interrupted = hook_facts.environment(self.journal, hook.name), self.watch.interrupted
+        env, interrupted = environment.environment(self.journal, hook.name), self.watch.interrupted
         try:
             if host == LOCAL or self.connections[host].local:
                 _disconnect(self.connections)
                 path = self.inventory.path
                 folder = path if path.is_dir() else path.parent
-                env[f"{hook_facts.PREFIX}INVENTORY"] = str(path)
-                ended = hookprocess.run_here(hook.command, env, str(folder), hook.seconds, interrupted)
+                env[f"{environment.PREFIX}INVENTORY"] = str(path)
+                ended = hook_process.run_here(hook.command, env, str(folder), hook.seconds, interrupted)
             else:
-                ended = hookprocess.run_on(self.connections[host], hook.command, env, hook.seconds, interrupted)
+                ended = hook_process.run_on(self.connections[host], hook.command, env, hook.seconds, interrupted)
         except OSError as err:
             return "failed", None, "", f"could not be started: {hook.command[0]}: {err.strerror}"
         except RequorumError as err:

@@ -6,19 +6,19 @@ import time
 from collections.abc import Collection, Iterator, Sequence
 
 from requorum import shellwords
-from requorum.deployments.runnames import SHUTDOWN, held_by, is_power_run
+from requorum.deployments.run_names import SHUTDOWN, held_by, is_power_run
 from requorum.deployments.values import BY_HAND
+from requorum.evidence.leftovers import Around, FoundRun
+from requorum.evidence.model import MemberEvidence
 from requorum.inventory.inventory import neighbours
 from requorum.operations.hosts import World
 from requorum.procedures.replace import serves
 from requorum.proof import advice
 from requorum.reports.status import Item
 from requorum.reports.survey import SurveyAndVerdict
-from requorum.run import fetch, journal, traces
-from requorum.run.traces import Standing
-from requorum.survey.around_values import Around, FoundRun
-from requorum.survey.evidence import MemberEvidence
-from requorum.verdict import values
+from requorum.run.state import journal, takeover, traces
+from requorum.run.state.traces import Standing
+from requorum.verdict import model
 
 
 class Blockers:
@@ -26,7 +26,7 @@ class Blockers:
 
     def __init__(self, world: World, judged: SurveyAndVerdict, options: Sequence[str] = ()) -> None:
         self.world, self.survey, self.verdict, self.options = world, judged.survey, judged.verdict, options
-        self.has_quorum = judged.verdict.kind in (values.HEALTHY, values.REPLACE_MEMBERS)
+        self.has_quorum = judged.verdict.kind in (model.HEALTHY, model.REPLACE_MEMBERS)
         self.places = traces.places(self.survey)
         self.fences = traces.fences(self.survey)
         self.locks = traces.locks(world.connections, self.places)
@@ -221,7 +221,7 @@ class Blockers:
         reached = {host.name for host in self.survey.hosts if not host.unreachable}
         connections = self.world.connections
         for name, inventory in neighbours(self.world.inventory).items() if foreign else ():
-            members = fetch.members_on([host for host in inventory.hosts if host.name in reached], connections)
+            members = takeover.members_on([host for host in inventory.hosts if host.name in reached], connections)
             places = [(told.host, told.place) for told in members if told.place]
             live = {held.run for held in traces.locks(connections, places) if held.live}
             fenced = {told.deployment.fenced_by for told in members if told.deployment}

@@ -5,21 +5,7 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, replace
 
 from requorum.errors import RequorumError
-from requorum.hosts.everywhere import at_once
-from requorum.operations import cron, ready, ups
-from requorum.operations import survey as surveys
-from requorum.operations.blockers import Blockers
-from requorum.operations.hosts import World
-from requorum.procedures import authentication, shutdown
-from requorum.procedures.replace import serves
-from requorum.proof import access, renewal, trends
-from requorum.proof import check as checks
-from requorum.proof.check import Check
-from requorum.proof.prove import Asked, Different, Proof, compare
-from requorum.reports.survey import SurveyAndVerdict
-from requorum.survey import history
-from requorum.survey.endpoint import Denied
-from requorum.survey.evidence import (
+from requorum.evidence.model import (
     Binaries,
     Certificate,
     LiveEvidence,
@@ -27,7 +13,20 @@ from requorum.survey.evidence import (
     Survey,
     is_power_run,
 )
-from requorum.verdict.values import Finding, Level
+from requorum.hosts.parallel import at_once
+from requorum.operations import cron, ready, ups
+from requorum.operations import survey as surveys
+from requorum.operations.blockers import Blockers
+from requorum.operations.hosts import World
+from requorum.procedures import authentication, shutdown
+from requorum.procedures.replace import serves
+from requorum.proof import access, renewal, samples, trends
+from requorum.proof import check as checks
+from requorum.proof.check import Check
+from requorum.proof.prove import Asked, Different, Proof, compare
+from requorum.reports.survey import SurveyAndVerdict
+from requorum.survey.member.endpoint import Denied
+from requorum.verdict.model import Finding, Level
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -102,7 +101,7 @@ def certificates_of(world: World, survey: Survey, *, etcd: bool = True) -> dict[
     """Kubernetes' certificates by their host, with those of ``etcd``."""
     found = {member.host: [*member.certificates] for member in survey.members if etcd}
     if names := [host.name for host in survey.hosts if host.services or host.pods]:
-        from requorum.survey.certificates import of_kubernetes  # takes longer to load than all the rest
+        from requorum.survey.member.tls import of_kubernetes  # takes longer to load than all the rest
 
         for name, own in zip(names, at_once(lambda name: of_kubernetes(world.connections[name]), names), strict=True):
             found.setdefault(name, []).extend(own)
@@ -137,7 +136,7 @@ def _blocked(world: World, judged: SurveyAndVerdict) -> Iterator[Finding]:
 def _over_time(world: World, survey: Survey, proof: Proof | None) -> Iterator[Finding]:
     """What has happened since earlier checks, and what is coming."""
     used = {row.member: row.db_in_use for row in proof.rows} if proof else {}
-    histories = at_once(lambda one: history.of(world.connections[one.host], one, used.get(one.name, 0)), survey.members)
+    histories = at_once(lambda one: samples.of(world.connections[one.host], one, used.get(one.name, 0)), survey.members)
     for member, past in zip(survey.members, histories, strict=True):
         if past.fault:
             yield _not_checked(member.name, "suspensions and db growth", past.fault)

@@ -11,29 +11,32 @@ from pathlib import Path
 
 from requorum import shellwords
 from requorum.deployments import kinds
-from requorum.deployments.runnames import is_power_run
+from requorum.deployments.run_names import is_power_run
 from requorum.errors import Refused, RequorumError, Unreachable, UsageError
-from requorum.hosts import files, setaside
+from requorum.evidence.model import Place, Survey
+from requorum.hosts.system import cleanup, files
 from requorum.operations import cleanup_remains, hosts, records, recover, run_hosts
 from requorum.operations import survey as surveys
 from requorum.operations.blockers import age
 from requorum.operations.cleanup_remains import NOT_REMOVED, Remains
 from requorum.operations.hosts import Where, World
 from requorum.operations.operator import Operator
-from requorum.procedures import make
+from requorum.procedures import recover as procedures_recover
+from requorum.procedures.model import Plan, snap_work_of, trees_of, wal_work_of, work_of
 from requorum.procedures.names import of_plans
-from requorum.procedures.values import Plan, snap_work_of, trees_of, wal_work_of, work_of
 from requorum.reports.runs import Cleaned, Cleanup, NotCleaned, Refusal
-from requorum.run import fetch, holdings, leftovers, lock, mirrors, newer, order, rollback, superseded, wayout
-from requorum.run import journal as journals
-from requorum.run.context import Context
-from requorum.run.holdings import Holding
-from requorum.run.journal import Journal
-from requorum.run.newer import NewerData
-from requorum.run.steps import pin_images
+from requorum.run.engine import hints, newer_data, rollback, superseded
+from requorum.run.engine.newer_data import NewerData
+from requorum.run.history import data_extent, run_order
+from requorum.run.history.data_extent import Holding
+from requorum.run.state import journal as journals
+from requorum.run.state import lock, takeover
+from requorum.run.state.journal import Journal
+from requorum.run.steps.common import pin_images
+from requorum.run.support import leftover_fences, mirrors
+from requorum.run.support.context import Context
 from requorum.shellwords import quote
 from requorum.survey import gather
-from requorum.survey.evidence import Place, Survey
 
 FLAG = "--delete-newer-data"
 
@@ -127,9 +130,9 @@ def _remains_again(before: Remains, options: _Options) -> Remains:
 def _clean_up_known(run: str, at: Where, operator: Operator, options: _Options) -> Cleaned:
     with recover.opened(run, at, options.without) as journal:
         context = run_hosts.context_of(journal, at)
-        current = holdings.current(context, verify=True)
+        current = data_extent.current(context, verify=True)
         approved = _approve(context, current, options)
-        name = holdings.current_name(context.plan, current)
+        name = data_extent.current_name(context.plan, current)
         operator.gate("\n".join(_announcement(approved)), name, also=(context.plan.cluster,))
         return _delete(approved if operator.yes else _approve_again(approved, options), options)
 
@@ -198,7 +201,7 @@ def _local_plans() -> list[Plan]:
 def _newest(plans: Sequence[Plan]) -> Plan:
     """Return the plan whose hosts stand in for an inventory; raises UsageError unless all plans are of one cluster."""
     if plans:
-        newest = order.newest_first(plans)[0]
+        newest = run_order.newest_first(plans)[0]
         if all(_disks_of(plan) & _disks_of(newest) for plan in plans):
             return newest
     known = "runs of several clusters" if plans else "no runs"
@@ -223,13 +226,13 @@ def _runs_of(world: World, survey: Survey, local: Sequence[Plan], absent: dict[s
         if isinstance(member.place, Place)
     }
     reachable = replace(world.inventory, hosts=tuple(host for host in world.inventory.hosts if host.name not in absent))
-    on_hosts = [run["run"] for run in fetch.known(reachable, world.connections)]
+    on_hosts = [run["run"] for run in takeover.known(reachable, world.connections)]
     return sorted({*on_hosts, *(plan.run for plan in local if _disks_of(plan) & disks)})
 
 
 def _open(run: str, world: World, absent: dict[str, str]) -> Journal:
     if not journals.known_here(run):
-        fetch.fetch(run, world.inventory, world.connections, world.programs.folder if world.programs else "")
+        takeover.fetch(run, world.inventory, world.connections, world.programs.folder if world.programs else "")
     plan = journals.load_plan(run)
     names = {*(host.name for host in plan.hosts), *(member.host for member in plan.members)}
     missing = dict.fromkeys(names - set(world.connections.names()), "it is not in the inventory")
@@ -249,14 +252,16 @@ def _age(journal: Journal) -> float:
 
 def _current(context: Context) -> list[Holding]:
     """Most runs of a bulk cleanup are shutdowns that keep no data, and need no look at the members."""
-    return [] if context.plan.switches and not newer.kept_data(context) else holdings.current(context, verify=True)
+    return (
+        [] if context.plan.switches and not newer_data.kept_data(context) else data_extent.current(context, verify=True)
+    )
 
 
 def _approve(context: Context, current: Sequence[Holding], options: _Options) -> _Approved:
     """Pass a run through every gate, or raise why it cannot be cleaned up. Changes nothing."""
     journal = context.journal
     without = recover.hosts_named(journal.plan, options.without)
-    later = order.later_runs(journal) if current else []
+    later = run_order.later_runs(journal) if current else []
     abandoned = _gate_state(context, without, current, later)
     _gate_absent(journal, without)
     if not abandoned:
@@ -265,7 +270,7 @@ def _approve(context: Context, current: Sequence[Holding], options: _Options) ->
     approved = _Approved(context=context, without=without, newer=None, abandoned=abandoned)
     if approved.rolled_back:
         _gate_old_data(context)
-    found = newer.find(context, current, later)
+    found = newer_data.find(context, current, later)
     if found is not None and not options.delete_newer_data:
         raise _newer_refusal(approved, found)
     return replace(approved, newer=found)
@@ -291,7 +296,7 @@ def _changed_since(run: str) -> Refused:
 
 
 def _gate_state(
-    context: Context, without: Sequence[str], current: Sequence[Holding], later: Sequence[order.LaterRun]
+    context: Context, without: Sequence[str], current: Sequence[Holding], later: Sequence[run_order.LaterRun]
 ) -> bool:
     """Refuse a run that can still be resumed or rolled back. Return whether it is unfinished, but superseded on every host."""
     journal, run = context.journal, context.plan.run
@@ -303,7 +308,7 @@ def _gate_state(
     found = None if context.plan.switches else superseded.by_run(context, later) or superseded.by_data(context, current)
     if found is not None and not found.rest:
         return True
-    hint = wayout.hint(journal) if found is None else superseded.refusal(run, found).hint
+    hint = hints.hint(journal) if found is None else superseded.refusal(run, found).hint
     if found is None and records.is_partly_back(journal):
         hint += f"; if {', '.join(left)} is gone for good: {_command(run, left)}"
     raise Refused(f"run {run} is {records.state_of(journal)}", code="run-unfinished", changed=NOT_REMOVED, hint=hint)
@@ -322,13 +327,13 @@ def _gate_absent(journal: Journal, without: Sequence[str]) -> None:
 def _gate_members(context: Context, *, abandoned: bool, take_over: bool) -> None:
     """Refuse while a member is fenced by this run, or locked by any. An abandoned run's own lock goes with it."""
     journal, run = context.journal, context.plan.run
-    for member in holdings.reachable(context):
+    for member in data_extent.reachable(context):
         host = context.host(member)
         if kinds.of(member.deployment).fenced_by(host, member.deployment) == run:
             raise Refused(
                 f"{member.name} is still fenced by this run ({member.why or 'left behind'})",
                 code="member-fenced",
-                hint=wayout.hint(journal)
+                hint=hints.hint(journal)
                 if journal.plan.switches
                 else "its disk may be all there is: replace the member, or roll back, before cleaning up",
             )
@@ -354,7 +359,7 @@ def _gate_services(context: Context) -> None:
     for host in journal.plan.hosts:
         if host.name in journal.left_out and host.name not in journal.absent and (host.services or host.pods):
             connection = context.connections[host.name]
-            if leftovers.runs_fencing(
+            if leftover_fences.runs_fencing(
                 [*gather.services_of(connection), *gather.pods_of(connection)], journal.plan.run.__eq__
             ):
                 raise Refused(
@@ -367,7 +372,7 @@ def _gate_services(context: Context) -> None:
 
 def _gate_old_data(context: Context) -> None:
     """What is left of a rollback may be all there is: refuse to remove old data that was not put back."""
-    for member in holdings.reachable(context):
+    for member in data_extent.reachable(context):
         for folder, _ in trees_of(member, context.plan.run, "old"):
             if context.host(member).call(files.names_in, Path(folder)):
                 raise Refused(
@@ -381,7 +386,7 @@ def _gate_old_data(context: Context) -> None:
 def _newer_refusal(approved: _Approved, found: NewerData) -> Refused:
     run = approved.context.plan.run
     hint = f"to delete it anyway: {_command(run, approved.without)} {FLAG}"
-    if approved.rolled_back and any(Path(place.path).name == holdings.ROLLED_BACK for place in found.locations):
+    if approved.rolled_back and any(Path(place.path).name == data_extent.ROLLED_BACK for place in found.locations):
         hint = f"to bring it back: requorum rollback {run} --undo; {hint}"
     return Refused(
         f"run {run} keeps data that the cluster may lack, in {_where(found)}: {found.why}",
@@ -436,8 +441,8 @@ def _delete(approved: _Approved, options: _Options) -> Cleaned:
     if approved.abandoned:
         _release(context, take_over=options.take_over)
     if journal.state == journals.FINISHED and not plan.switches:
-        order.mark_earlier_runs(journal)
-    for host in make.with_images(plan):
+        run_order.mark_earlier_runs(journal)
+    for host in procedures_recover.with_images(plan):
         if host.name not in journal.absent:
             pin_images.unpin(context.connections[host.name], plan.run)
     kept = _remove(context)
@@ -452,13 +457,13 @@ def _release(context: Context, *, take_over: bool) -> None:
     """Remove an abandoned run's locks, and its fences of kubelet and the control plane: no rollback will do it."""
     run = context.plan.run
     locked = [
-        member for member in holdings.reachable(context) if lock.read(context.host(member), member).get("run") == run
+        member for member in data_extent.reachable(context) if lock.read(context.host(member), member).get("run") == run
     ]
     for member in locked:
         lock.take(context.host(member), member, run, context.epoch, take_over=take_over, command="cleanup")
     for host in context.plan.hosts:
         if host.name not in context.journal.absent and (host.services or host.pods):
-            leftovers.release(context.connections[host.name], run.__eq__)
+            leftover_fences.release(context.connections[host.name], run.__eq__)
     for member in locked:
         lock.release(context.host(member), member, run)
 
@@ -466,10 +471,10 @@ def _release(context: Context, *, take_over: bool) -> None:
 def _remove(context: Context) -> tuple[str, ...]:
     """Remove the run's directories. Return the files that stay, as ``HOST: PATH``."""
     kept, run = [], context.plan.run
-    for member in holdings.reachable(context):
+    for member in data_extent.reachable(context):
         host, dirs = context.host(member), (Path(member.place.data_dir), Path(member.place.wal_dir))
         for folder in dict.fromkeys(place_of(member, run) for place_of in (work_of, snap_work_of, wal_work_of)):
-            kept += [f"{member.host}: {path}" for path in host.call(setaside.remove_run, Path(folder), *dirs)]
+            kept += [f"{member.host}: {path}" for path in host.call(cleanup.remove_run, Path(folder), *dirs)]
             host.call(files.remove_made, Path(folder).parent / lock.BUSY)
             host.call(files.remove_if_empty, Path(folder).parent)
         kinds.of(member.deployment).remove_set_aside(host, member.deployment, run)

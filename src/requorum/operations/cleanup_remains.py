@@ -11,7 +11,8 @@ from pathlib import Path
 
 from requorum.deployments import kinds
 from requorum.errors import Refused, RequorumError
-from requorum.hosts import files, setaside
+from requorum.evidence.model import MemberEvidence, Place, Unknown
+from requorum.hosts.system import cleanup, files
 from requorum.operations import hosts, records, run_hosts
 from requorum.operations import survey as surveys
 from requorum.operations.blockers import Blockers
@@ -19,11 +20,12 @@ from requorum.operations.hosts import World
 from requorum.procedures import names
 from requorum.reports.runs import Cleaned
 from requorum.reports.survey import SurveyAndVerdict
-from requorum.run import holdings, lock, newer, order, traces
-from requorum.run.holdings import Location
-from requorum.run.newer import NewerData
-from requorum.run.steps import pin_images
-from requorum.survey.evidence import MemberEvidence, Place, Unknown
+from requorum.run.engine import newer_data
+from requorum.run.engine.newer_data import NewerData
+from requorum.run.history import data_extent, run_order
+from requorum.run.history.data_extent import Location
+from requorum.run.state import lock, traces
+from requorum.run.steps.common import pin_images
 
 NOT_REMOVED = "nothing was removed"
 
@@ -100,7 +102,7 @@ def delete(remains: Remains) -> Cleaned:
             pin_images.unpin(host, run)
         kinds.of(member.deployment).remove_set_aside(host, member.deployment, run)
         for work in reversed(traces.work_dirs(place)):
-            stays = host.call(setaside.remove_run, work / run, Path(place.data_dir), Path(place.wal_dir))
+            stays = host.call(cleanup.remove_run, work / run, Path(place.data_dir), Path(place.wal_dir))
             kept += [f"{member.host}: {path}" for path in stays]
             host.call(files.remove_made, work / lock.BUSY)
             host.call(files.remove_if_empty, work)
@@ -120,8 +122,10 @@ def _newer(run: str, blockers: Blockers, members: Sequence[MemberEvidence], gone
         journal = records.finished_journal(run, world.connections, hosts.absent(world.connections, gone))
         if journal is not None:
             context = run_hosts.context_of(journal, world.where)
-            if set(data) <= set(newer.kept_data(context)):
-                return newer.find(context, holdings.current(context, verify=True), order.later_runs(journal))
+            if set(data) <= set(newer_data.kept_data(context)):
+                return newer_data.find(
+                    context, data_extent.current(context, verify=True), run_order.later_runs(journal)
+                )
     return NewerData(cause="undetermined", why=why, locations=data)
 
 
@@ -136,5 +140,5 @@ def _data(run: str, world: World, member: MemberEvidence) -> list[Location]:
         Location(host=member.host, path=str(path))
         for path in paths
         if (path.suffix == ".db" and path.name != "empty.db")
-        or (path.name.removesuffix("-wal") in setaside.TREES and host.call(files.names_in, path))
+        or (path.name.removesuffix("-wal") in cleanup.TREES and host.call(files.names_in, path))
     ]

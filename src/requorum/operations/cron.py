@@ -4,9 +4,10 @@ import os
 import re
 from collections.abc import Iterator
 
-from requorum.hosts import launchers, programs
+from requorum.hosts import launchers
 from requorum.hosts.connection import Here
-from requorum.verdict.values import Finding, Level
+from requorum.hosts.system import commands
+from requorum.verdict.model import Finding, Level
 
 _MINIMAL_PATH = "/usr/bin:/bin"
 """What every cron searches. Some distributions add the rest of ``programs.PATH``."""
@@ -18,11 +19,11 @@ _JOB = re.compile(r"(?:@\w+|[\d*]\S*(?:\s+\S+){4})\s+(?:(?!PATH=)\w+=\S*\s+)*((?
 def findings() -> list[Finding]:
     """Read the crontab, if there is one, and check its jobs."""
     try:
-        return list(judge(programs.run(["crontab", "-l"], seconds=10, tied=False).out))
-    except programs.NotFound:
+        return list(judge(commands.run(["crontab", "-l"], seconds=10, tied=False).out))
+    except commands.NotFound:
         return []
-    except (programs.ProgramError, OSError) as err:
-        if isinstance(err, programs.ExitedNonZero) and "no crontab" in err.detail:
+    except (commands.ProgramError, OSError) as err:
+        if isinstance(err, commands.ExitedNonZero) and "no crontab" in err.detail:
             return []
         text = f"the crontab could not be checked: {err}"
         return [Finding(code="probe-failed", level="info", subject="this machine", text=text)]
@@ -37,7 +38,7 @@ def judge(crontab: str) -> Iterator[Finding]:
         elif job := _JOB.match(line):
             command = os.path.expanduser(job[1].replace("$HOME", "~"))
             if fault := launchers.fault(Here(), command, path or _MINIMAL_PATH):
-                certain = launchers.fault(Here(), command, path or programs.PATH)
+                certain = launchers.fault(Here(), command, path or commands.PATH)
                 level: Level = "warning" if certain else "info"
                 text = (
                     f"line {number} of the crontab {'will' if certain else 'may'} not run: {fault}; "

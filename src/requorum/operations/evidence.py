@@ -10,15 +10,16 @@ import msgspec
 
 from requorum.deployments import kinds
 from requorum.errors import RequorumError, UsageError
-from requorum.hosts import files, programs, units
 from requorum.hosts.connection import Connections
-from requorum.hosts.everywhere import at_once
+from requorum.hosts.parallel import at_once
+from requorum.hosts.system import commands, files, systemd
 from requorum.kubernetes import redaction
 from requorum.operations import recover
 from requorum.operations.hosts import Where
-from requorum.procedures.values import Plan, PlanMember, work_of
-from requorum.run.journal import Journal
-from requorum.survey import gather, live
+from requorum.procedures.model import Plan, PlanMember, work_of
+from requorum.run.state.journal import Journal
+from requorum.survey import gather
+from requorum.survey.member import status
 
 LINES = 5000
 LOG_BYTES = 1 << 20
@@ -75,7 +76,7 @@ def _of_hosts(journal: Journal) -> dict[str, "dict[str, bytes] | str"]:
             return journal.absent[member.host]
         try:
             return _of_host(plan, member, connections)
-        except (RequorumError, programs.ProgramError, OSError) as err:
+        except (RequorumError, commands.ProgramError, OSError) as err:
             return str(err)
 
     return dict(zip((member.host for member in plan.members), at_once(one, plan.members), strict=True))
@@ -93,11 +94,11 @@ def _of_host(plan: Plan, member: PlanMember, connections: Connections) -> dict[s
     if member.deployment.supervised:
         now["units"] = [
             {"unit": unit.name, "active": unit.active, "sub": unit.sub, "fenced_by": unit.fenced_by}
-            for unit in host.call(units.show, [*dict.fromkeys((*member.deployment.units, *gather.SERVICES))])
+            for unit in host.call(systemd.show, [*dict.fromkeys((*member.deployment.units, *gather.SERVICES))])
             if unit.there
         ]
-    up = live.answers(host, member.config.endpoint)
-    now["status"] = msgspec.to_builtins(live.ask(host, member.config, member.tools)) if up else "nothing listens"
+    up = status.answers(host, member.config.endpoint)
+    now["status"] = msgspec.to_builtins(status.ask(host, member.config, member.tools)) if up else "nothing listens"
     found["now.json"] = msgspec.json.format(msgspec.json.encode(now), indent=1)
     return found
 

@@ -8,12 +8,13 @@ from functools import partial
 from pathlib import Path
 
 from requorum.deployments import controlplane, kinds, kubelet
-from requorum.deployments.runnames import held_by, is_power_run
+from requorum.deployments.run_names import held_by, is_power_run
 from requorum.deployments.values import BY_HAND
 from requorum.errors import Locked, Refused, RequorumError, Unreachable, UsageError
-from requorum.hosts import files, units
+from requorum.evidence.model import Binaries, HostEvidence, MemberEvidence, Place, Survey, Unknown
 from requorum.hosts.connection import Connection
-from requorum.hosts.everywhere import at_once
+from requorum.hosts.parallel import at_once
+from requorum.hosts.system import files, systemd
 from requorum.operations import plan as plans
 from requorum.operations import survey as surveys
 from requorum.operations.blockers import Blockers
@@ -21,13 +22,13 @@ from requorum.operations.hosts import World
 from requorum.operations.operator import Operator
 from requorum.procedures import gates
 from requorum.reports.runs import FenceRow, Fences
-from requorum.run import journal, leftovers, lock, traces
-from requorum.run.steps import pin_images, start
+from requorum.run.state import journal, lock, traces
+from requorum.run.steps.common import pin_images, start
+from requorum.run.support import leftover_fences
 from requorum.shellwords import quote
 from requorum.survey import gather
-from requorum.survey.evidence import Binaries, HostEvidence, MemberEvidence, Place, Survey, Unknown
-from requorum.verdict import values
-from requorum.verdict.words import who_leads
+from requorum.verdict import model
+from requorum.verdict.explain.text import who_leads
 
 Target = MemberEvidence | HostEvidence
 
@@ -45,7 +46,7 @@ def fence(world: World, operator: Operator, *, powered_off: Sequence[str] = ()) 
     goes wrong on one host stops no other: see its row."""
     judged = surveys.judged(surveys.survey_hosts(world, (), powered_off, in_full=False))
     alive, verdict = gates.living(judged.survey), judged.verdict
-    well = verdict.kind in (values.HEALTHY, values.REPLACE_MEMBERS)
+    well = verdict.kind in (model.HEALTHY, model.REPLACE_MEMBERS)
     if alive or well:
         _gate_alive(verdict.cluster, verdict.summary if well else who_leads(alive), operator)
     name = next(iter(_own(judged.survey)), f"{BY_HAND}{plans.new_run()}")
@@ -66,7 +67,7 @@ def lift(world: World, *, powered_off: Sequence[str] = (), run: str = "", option
         _gate_abandoned(blockers, run)
         rows = _everywhere(world, _targets(survey), partial(_lift_run, survey, run))
     else:
-        is_finished = leftovers.finished_in(survey, world.connections)
+        is_finished = leftover_fences.finished_in(survey, world.connections)
         rows = _everywhere(world, _targets(survey), partial(_lift, _manual(blockers), is_finished), start.APART)
     members = {member.host: member.name for member in survey.members}
     rows = [replace(row, command=blockers.way_back(members[row.host])) if row.kept_by else row for row in rows]
@@ -159,7 +160,7 @@ def _fence(run: str, connection: Connection, target: Target) -> str:
         services = gather.services_of(connection) if _on_systemd(target) else ()
         pods = gather.pods_of(connection) if _on_systemd(target) else ()
         controlplane.fence(connection, pods, run)
-        connection.call(units.fence, [service.unit for service in services], run, shared=True)
+        connection.call(systemd.fence, [service.unit for service in services], run, shared=True)
         if _on_systemd(target):
             controlplane.stop(connection, pods)
         notes += [pod.program for pod in pods if not pod.fenced_by]
@@ -178,13 +179,13 @@ def _fence(run: str, connection: Connection, target: Target) -> str:
     return f"fenced {', '.join(['etcd', *notes])}" if not by else f"fenced already by {by}"
 
 
-def _release_leftovers(is_finished: leftovers.IsFinished, connection: Connection, target: Target) -> list[str]:
+def _release_leftovers(is_finished: leftover_fences.IsFinished, connection: Connection, target: Target) -> list[str]:
     """Remove what finished runs left on a host, except etcd's fence, and return what was released."""
-    released = leftovers.release(connection, is_finished) if _on_systemd(target) else []
+    released = leftover_fences.release(connection, is_finished) if _on_systemd(target) else []
     if isinstance(target, HostEvidence) or isinstance(target.deployment, Unknown):
         return released
     fenced = is_finished(target.deployment.fenced_by)
-    if isinstance(target.place, Place) and (run := leftovers.stale_lock(connection, target.place, is_finished)):
+    if isinstance(target.place, Place) and (run := leftover_fences.stale_lock(connection, target.place, is_finished)):
         if not fenced and kubelet.UNIT in target.deployment.units:  # a fenced pod needs its image pinned
             pin_images.unpin(connection, run)
         connection.call(files.remove_made, Path(target.place.work, "lock.json"))
@@ -194,7 +195,7 @@ def _release_leftovers(is_finished: leftovers.IsFinished, connection: Connection
     return released
 
 
-def _lift(names: Sequence[str], is_finished: leftovers.IsFinished, connection: Connection, target: Target) -> str:
+def _lift(names: Sequence[str], is_finished: leftover_fences.IsFinished, connection: Connection, target: Target) -> str:
     """Lift the fences of these names."""
     notes = _release_leftovers(is_finished, connection, target)
 
@@ -223,8 +224,8 @@ def _lift(names: Sequence[str], is_finished: leftovers.IsFinished, connection: C
     if _on_systemd(target):
         ours = [service for service in services if lifted(service.fences)]
         for service in ours:
-            connection.call(units.unfence, [service.unit], lifted(service.fences))
-        connection.call(units.start, [service.unit for service in reversed(ours) if service.wanted], wait=False)
+            connection.call(systemd.unfence, [service.unit], lifted(service.fences))
+        connection.call(systemd.start, [service.unit for service in reversed(ours) if service.wanted], wait=False)
         notes += [service.unit.removesuffix(".service") for service in ours]
         pods = [pod for pod in gather.pods_of(connection) if lifted(pod.fences)]
         for pod in pods:

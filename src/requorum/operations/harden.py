@@ -11,21 +11,22 @@ from pathlib import Path
 
 from requorum.deployments import kinds
 from requorum.errors import Locked, Refused, RequorumError, StoppedMidway
-from requorum.hosts import processes
+from requorum.evidence.model import LiveEvidence
 from requorum.hosts.connection import Connection
+from requorum.hosts.system import processes
 from requorum.operations import plan as plans
 from requorum.operations import survey as surveys
 from requorum.operations.hosts import World
 from requorum.operations.operator import Operator
-from requorum.procedures import make
-from requorum.procedures.values import PlanMember
+from requorum.procedures import recover
+from requorum.procedures.model import PlanMember
 from requorum.proof import check, prove, readiness
 from requorum.reports.survey import SurveyAndVerdict
-from requorum.run import lock
-from requorum.run.context import folders_of
-from requorum.survey import at_hand, health
-from requorum.survey.evidence import LiveEvidence
-from requorum.verdict import hazards, values
+from requorum.run.state import lock
+from requorum.run.support.context import folders_of
+from requorum.survey.member import binaries, health
+from requorum.verdict import model
+from requorum.verdict.checks import settings
 
 ALONE = "/run/requorum-harden.lock"
 """Held on every host while pods are restarted: two operators must not take a member down each."""
@@ -48,14 +49,14 @@ def harden(world: World, operator: Operator, *, restart: bool = False) -> Iterat
     judged, run = _healthy(world), f"harden-{plans.new_run()}"
     members = []
     for seen in check.founding(judged.survey):
-        if why := readiness.not_understood(seen) or hazards.refusal(judged.survey, [seen])[0]:
+        if why := readiness.not_understood(seen) or settings.refusal(judged.survey, [seen])[0]:
             raise Refused(
                 f"{seen.name} is not changed: {why}",
                 code="start-blocked",
                 changed="nothing was changed",
                 hint="put that right first",
             )
-        members.append(make.planned_member(seen, "keep", "", judged.survey, "", run))
+        members.append(recover.planned_member(seen, "keep", "", judged.survey, "", run))
         _gate_free(world.connections[seen.host], members[-1])
     wanted = [member for member in members if restart or not _restarts(member)]
     voters = sum(isinstance(one.live, LiveEvidence) and not one.live.learner for one in judged.survey.members)
@@ -87,7 +88,7 @@ def harden(world: World, operator: Operator, *, restart: bool = False) -> Iterat
 
 def _healthy(world: World, changed: str = "nothing was changed") -> SurveyAndVerdict:
     judged = surveys.judged(surveys.survey_hosts(world, in_full=False))
-    if judged.verdict.kind != values.HEALTHY or judged.verdict.unsurveyed:
+    if judged.verdict.kind != model.HEALTHY or judged.verdict.unsurveyed:
         raise Refused(
             f"not every member is seen to serve: {judged.verdict.summary}",
             code="not-all-serving",
@@ -138,7 +139,7 @@ def _not_back(host: Connection, member: PlanMember, old_pids: set[int]) -> str:
     """Return why a restarted member does not serve yet, or an empty string."""
     if old_pids & _pids(host, folders_of(member)):
         return "the old etcd is still running"
-    return health.check(host, member.config, lambda: at_hand.find(host, member.deployment, member.config)).reason
+    return health.check(host, member.config, lambda: binaries.find(host, member.deployment, member.config)).reason
 
 
 def _pids(host: Connection, folders: list[Path]) -> set[int]:

@@ -6,8 +6,9 @@ from requorum.operations import after_recovery, hosts
 from requorum.operations.hosts import Where
 from requorum.operations.operator import Operator
 from requorum.reports.hooks import Hooks
-from requorum.run import fetch, hook_origin
-from requorum.run import journal as journals
+from requorum.run.hooks import origin
+from requorum.run.state import journal as journals
+from requorum.run.state import takeover
 
 
 def run_hooks(run: str, at: Where, operator: Operator, *, repeat: bool = False, ready_seconds: float = 30.0) -> Hooks:
@@ -18,8 +19,8 @@ def run_hooks(run: str, at: Where, operator: Operator, *, repeat: bool = False, 
     """
     if not journals.known_here(run) and at.given:
         with hosts.opened(at) as world:
-            fetch.fetch(run, world.inventory, world.connections, world.programs.folder if world.programs else "")
-            hook_origin.remember(run, world.inventory)
+            takeover.fetch(run, world.inventory, world.connections, world.programs.folder if world.programs else "")
+            origin.remember(run, world.inventory)
     plan = journals.load_plan(run)
     if plan.kind in ("replace member", "shutdown"):
         raise UsageError(

@@ -12,18 +12,19 @@ from requorum.abridge import abridged
 from requorum.errors import RequorumError, Unreachable, UsageError
 from requorum.etcd import binaries
 from requorum.etcd.binaries import Binaries
-from requorum.hosts import hostkeys, net, system
-from requorum.hosts.address import Address
 from requorum.hosts.connection import Connections
-from requorum.hosts.everywhere import at_once
 from requorum.hosts.location import location
-from requorum.hosts.programs import PATH
+from requorum.hosts.parallel import at_once
+from requorum.hosts.ssh import known_hosts
+from requorum.hosts.ssh.address import Address
+from requorum.hosts.system import capabilities, net
+from requorum.hosts.system.commands import PATH
 from requorum.inventory import find
 from requorum.inventory.inventory import Inventory
 from requorum.operations.credentials import EtcdAuth, resolve
 
 if TYPE_CHECKING:  # hosts are opened before the rest is loaded
-    from requorum.procedures.values import Plan
+    from requorum.procedures.model import Plan
 
 WAIT_STEP = 2.0
 ALL = "all"
@@ -148,9 +149,11 @@ def programs_of_plan(plan: "Plan", at: Where) -> Binaries | None:
 def _require_linux_binaries(at: Where, *, plain: bool) -> None:
     """Refuse on macOS what needs etcd binaries that run both on this machine and on the hosts."""
     if plain:
-        system.require_linux("an inventory of plain etcd processes")
+        capabilities.require_linux("an inventory of plain etcd processes")
     if at.etcd_dir:
-        system.require_linux("--etcd-dir", "install the binaries on a host, or run this command on a Linux machine")
+        capabilities.require_linux(
+            "--etcd-dir", "install the binaries on a host, or run this command on a Linux machine"
+        )
 
 
 def find_programs(named: Path | None, of: Inventory | None) -> Binaries:
@@ -199,7 +202,9 @@ def connected(addresses: Mapping[str, Address], where: Where, powered_off: Seque
         for name in addresses:
             connections[name].credentials = credentials
         if where.accept is not None:
-            hostkeys.record({name: each for name, each in addresses.items() if name not in powered_off}, where.accept)
+            known_hosts.record(
+                {name: each for name, each in addresses.items() if name not in powered_off}, where.accept
+            )
         if where.wait:
             _wait(connections, [name for name in addresses if name not in powered_off], where)
         yield connections

@@ -12,8 +12,8 @@ from requorum.etcdfiles.faults import EtcdFileError
 from requorum.etcdfiles.raft import snapfile
 from requorum.etcdfiles.wal import waldir
 from requorum.etcdfiles.wal.waldir import Log
-from requorum.survey import disks, logs
-from requorum.survey.evidence import Checked, DbEvidence, Fault, LogEvidence, Unknown
+from requorum.evidence.model import Checked, DbEvidence, Fault, LogEvidence, Unknown
+from requorum.survey.readers import data_dir, wal
 
 MOST_LISTED = 10_000
 """So many unreadable indexes are listed one by one in JSON; it has them all as runs."""
@@ -33,17 +33,17 @@ def inspect(path: Path, *, verify: bool) -> dict[str, Any]:
 def _data_dir(path: Path, verify: bool) -> dict[str, Any]:
     inner = datadir.inner_of(str(path))
     layout = datadir.layout_of(str(path), inner=inner)
-    db, log, tail = disks.read_member(layout.data_dir, layout.wal_dir, in_full=verify, inner=inner)
+    db, log, tail = data_dir.read_member(layout.data_dir, layout.wal_dir, in_full=verify, inner=inner)
     damage = [*_faults(db), *(log.faults if isinstance(log, LogEvidence) else ())]
     for part in (db, log):
         if isinstance(part, Unknown):
             damage.append(Fault(path=str(path), offset=0, kind="unreadable", detail=part.unknown))
-    process = disks.read_process([layout.data_dir])
+    process = data_dir.read_process([layout.data_dir])
     return {"db": db, "snapshot": _status(db), "log": log, "tail": tail, "process": process, "damage": damage}
 
 
 def _db(path: Path, verify: bool) -> dict[str, Any]:
-    db = disks.read_snapshot(str(path), "", in_full=verify).db
+    db = data_dir.read_snapshot(str(path), "", in_full=verify).db
     if isinstance(db, Unknown):
         raise RequorumError(db.unknown)
     return {"db": db, "snapshot": _status(db), "damage": _faults(db)}
@@ -98,7 +98,7 @@ def _log(log: Log) -> dict[str, Any]:
             "unreadable": list(itertools.islice(log.unreadable, MOST_LISTED)),
             "unreadable_runs": [list(run) for run in log.unreadable.runs],
         },
-        "damage": [logs.fault(damage) for damage in log.damage],
+        "damage": [wal.fault(damage) for damage in log.damage],
     }
 
 

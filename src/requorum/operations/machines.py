@@ -10,18 +10,20 @@ from functools import partial
 
 from requorum.abridge import FIRST, abridged
 from requorum.errors import RequorumError, Unreachable, UsageError
-from requorum.hosts import machine, openssh, programs
-from requorum.hosts.address import Address
-from requorum.hosts.channel import Lost
+from requorum.hosts import machine
 from requorum.hosts.connection import Connection, Connections
 from requorum.hosts.credentials import masked
-from requorum.hosts.everywhere import at_once, in_time, process_limit
+from requorum.hosts.parallel import at_once, in_time, process_limit
+from requorum.hosts.rpc.client import Lost
+from requorum.hosts.ssh import client
+from requorum.hosts.ssh.address import Address
 from requorum.hosts.sweep import sweep
+from requorum.hosts.system import commands
 from requorum.inventory.inventory import Host
 from requorum.operations import workers
 from requorum.operations.hosts import Where
 from requorum.procedures import shutdown
-from requorum.procedures.values import Plan
+from requorum.procedures.model import Plan
 from requorum.reasons import Reason, add_warnings
 from requorum.reports.power import Shutdown
 
@@ -66,7 +68,7 @@ def power_off(plan: Plan, connections: Connections, at: Where, report: Shutdown,
         with Connections({name: addresses[name] for name in own if name in addresses}, at.password(), at.tell) as extra:
             try:
                 machine.power_off((extra if own[0] in addresses else connections)[own[0]], later=True)
-            except (RequorumError, programs.ProgramError) as err:
+            except (RequorumError, commands.ProgramError) as err:
                 faults |= dict.fromkeys(own, str(err))
                 own.clear()
     return add_warnings(
@@ -89,7 +91,7 @@ def _off(host: Connection, *, seconds: float, own: list[str]) -> str:
     deadline = time.monotonic() + seconds
     try:
         return in_time(lambda: _await_disconnect(host, deadline) if _request_off(host, own) else "", seconds)
-    except (RequorumError, OSError, programs.ProgramError) as err:
+    except (RequorumError, OSError, commands.ProgramError) as err:
         return str(err).removeprefix(f"{host.name}: ")
 
 
@@ -98,7 +100,7 @@ def _request_off(host: Connection, own: list[str]) -> bool:
     if machine.is_this_one(host):
         own.append(host.name)
         return False
-    with contextlib.suppress(Lost, programs.Killed):
+    with contextlib.suppress(Lost, commands.Killed):
         machine.power_off(host)
     return True
 
@@ -106,8 +108,8 @@ def _request_off(host: Connection, own: list[str]) -> bool:
 def _await_disconnect(host: Connection, deadline: float) -> str:
     while time.monotonic() < deadline:
         try:
-            host.call(programs.run, ["sleep", "1"], seconds=machine.SECONDS)
-        except (Unreachable, programs.Killed):
+            host.call(commands.run, ["sleep", "1"], seconds=machine.SECONDS)
+        except (Unreachable, commands.Killed):
             return ""
     return _STILL_ON
 
@@ -136,7 +138,7 @@ def _workers_off(addresses: Mapping[str, Address], password: str, seconds: float
     give_up = min(deadline, time.monotonic() + OFF_SECONDS)
     while pending and time.monotonic() < give_up:
         for name, result in sweep(pending, lambda _: _STILL_ON, password, deadline).items():
-            if isinstance(result, openssh.NoAnswer):
+            if isinstance(result, client.NoAnswer):
                 faults[name] = ""
                 del pending[name]
             elif isinstance(result, str):
@@ -155,7 +157,7 @@ def wake_unreachable(command: str, hosts: Sequence[Host], at: Where) -> None:
     doubts = [
         f"{name} may be on already: {workers.describe(name, error)}"
         for name, error in errors.items()
-        if not isinstance(error, openssh.NoAnswer)
+        if not isinstance(error, client.NoAnswer)
     ]
     for warnings in (doubts, wake(command, [host for host in hosts if host.name in errors])):
         for warning in warnings[:FIRST]:
@@ -174,8 +176,8 @@ def wake(command: str, hosts: Sequence[Host]) -> list[str]:
     def one(host: Host) -> str:
         argv = [word.replace("{host}", host.name).replace("{address}", host.address.host) for word in words]
         try:
-            programs.run(argv, seconds=WAKE_SECONDS, env=os.environ)
-        except programs.ProgramError as err:
+            commands.run(argv, seconds=WAKE_SECONDS, env=os.environ)
+        except commands.ProgramError as err:
             return f"{host.name} may not have been woken: {masked(str(err), os.environ)}"
         return ""
 

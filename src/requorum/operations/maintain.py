@@ -18,27 +18,29 @@ from requorum.etcd import versions
 from requorum.etcdfiles import datadir
 from requorum.etcdfiles.faults import EtcdFileError
 from requorum.etcdfiles.mvcc.usage import Usage
-from requorum.hosts import busy, files, processes
-from requorum.hosts.bounds import seconds_for
-from requorum.hosts.everywhere import at_once
+from requorum.evidence.model import DbEvidence, LiveEvidence, Survey
+from requorum.hosts.parallel import at_once
+from requorum.hosts.system import files, flock, processes
+from requorum.hosts.timeouts import seconds_for
 from requorum.operations import check
 from requorum.operations import survey as surveys
 from requorum.operations.hosts import World
 from requorum.operations.operator import Operator
-from requorum.procedures import make, shutdown
-from requorum.procedures.values import PlanMember
+from requorum.procedures import recover, shutdown
+from requorum.procedures.model import PlanMember
 from requorum.proof import alarms, prove
 from requorum.proof.prove import Asked, Proof
 from requorum.reasons import Reason, add_warnings, reasons_of, with_warnings
 from requorum.reports.power import DbSize, Maintenance, Measured
 from requorum.reports.survey import SurveyAndVerdict
-from requorum.run import earlier, lock, room
-from requorum.run.context import folders_of
+from requorum.run.state import lock, previous_runs
+from requorum.run.support import nospace
+from requorum.run.support.context import folders_of
 from requorum.shellwords import operand
-from requorum.survey import at_hand, disks, health
-from requorum.survey.evidence import DbEvidence, LiveEvidence, Survey
-from requorum.verdict import values
-from requorum.verdict.startasis import why_not
+from requorum.survey.member import binaries, health
+from requorum.survey.readers import data_dir
+from requorum.verdict import model
+from requorum.verdict.recovery.start_as_is import why_not
 
 UNCHANGED = "no data was changed"
 SNAPSHOT = "before-maintain.db"
@@ -62,11 +64,11 @@ def maintain(
     """
     judged = surveys.judged(surveys.survey_hosts(world, in_full=False))
     survey, cluster = judged.survey, judged.verdict.cluster
-    earlier.look(survey, world.connections, take_over=False)
+    previous_runs.look(survey, world.connections, take_over=False)
     check.require_root(world, survey)
     _gate_corrupt(world, survey)
     members = [
-        make.planned_member(one, "keep", "", survey, "", "") for one in survey.members if shutdown.understood(one)
+        recover.planned_member(one, "keep", "", survey, "", "") for one in survey.members if shutdown.understood(one)
     ]
     looping = [
         one
@@ -176,7 +178,7 @@ def _gate_corrupt(world: World, survey: Survey) -> None:
 
 def _gate_loop(judged: SurveyAndVerdict, looping: Sequence[PlanMember]) -> None:
     """Only what kubelet would start by itself in some minutes is started."""
-    sound = judged.verdict.kind in (values.HEALTHY, values.REPLACE_MEMBERS, values.START_AS_IS)
+    sound = judged.verdict.kind in (model.HEALTHY, model.REPLACE_MEMBERS, model.START_AS_IS)
     stopped = [one for one in judged.survey.members if not isinstance(one.live, LiveEvidence)]
     if not sound or any(map(why_not, stopped)) or any(member.deployment.fenced_by for member in looping):
         raise _unwell(judged)
@@ -192,7 +194,7 @@ def _out_of_the_loop(world: World, member: PlanMember, stack: contextlib.ExitSta
             time.sleep(0.2)
         stack.enter_context(probes.paused(host))
         while host.call(processes.holders_of, folders_of(member)) and time.monotonic() < deadline:
-            probe = health.check(host, config, lambda: at_hand.find(host, member.deployment, config))
+            probe = health.check(host, config, lambda: binaries.find(host, member.deployment, config))
             if probe.serving:
                 return
             reason = probe.reason
@@ -227,7 +229,7 @@ def _unwell(judged: SurveyAndVerdict) -> Refused:
 
 def _well(world: World, judged: SurveyAndVerdict) -> tuple[list[Asked], Proof]:
     asked = check.serving(world, judged.survey)
-    if judged.verdict.kind != values.HEALTHY or judged.verdict.unsurveyed or not asked:
+    if judged.verdict.kind != model.HEALTHY or judged.verdict.unsurveyed or not asked:
         raise _unwell(judged)
     return asked, prove.compare(asked)
 
@@ -237,7 +239,7 @@ def _alone(world: World, members: Sequence[PlanMember]) -> None:
     for member in members:
         host, path = world.connections[member.host], lock.path_of(member).with_name(lock.BUSY)
         host.call(files.make_dir, path.parent)
-        if not host.bare and (other := host.call(busy.hold, str(path))):
+        if not host.bare and (other := host.call(flock.hold, str(path))):
             raise Locked(f"another command is at work on {member.name}: {other}", hint="let it end first")
         host.hold(str(path))
 
@@ -253,7 +255,7 @@ def _usage(members: Sequence[Asked]) -> tuple[Usage, ...]:
     for member in members:
         with contextlib.suppress(RequorumError, EtcdFileError, OSError):
             if not member.host.bare:
-                return member.host.call(disks.read_usage, datadir.layout_of(member.config.data_dir).db)
+                return member.host.call(data_dir.read_usage, datadir.layout_of(member.config.data_dir).db)
     return ()
 
 
@@ -296,7 +298,7 @@ def _make_room(
     dbs = at_once(_size, asked)
     fits = not any(0 < db.quota <= db.size for db in dbs)
     if fits and prove.compare(asked).alarms == (alarms.NOSPACE,):  # etcdctl disarms all that stand
-        room.disarm(asked[0])
+        nospace.disarm(asked[0])
     after = prove.compare(asked)
     warnings = [*reasons_of(found)]
     if not snapshot:
@@ -307,10 +309,10 @@ def _make_room(
             subject=db.member,
             text=f"{db.member}'s db still has {db.size >> 20} of {db.quota >> 20} MiB: delete what fills it, "
             f"or set quota-backend-bytes to "
-            f"{room.SPARE * db.size} and restart one member at a time; then requorum maintain again",
+            f"{nospace.SPARE * db.size} and restart one member at a time; then requorum maintain again",
         )
         for db in dbs
-        if 0 < room.FULL * db.quota <= db.size
+        if 0 < nospace.FULL * db.quota <= db.size
     ]
     if after.alarms:
         warnings.append(Reason(code="alarm-active", text=f"etcd still refuses every write: {', '.join(after.alarms)}"))
@@ -333,16 +335,16 @@ def _actions(
 ) -> Iterator[Measured]:
     if (last := proof.revision - 1) > max(proof.compacted, 0):
         before, began = _size(asked[0]), time.monotonic()
-        room.compact(asked[0], last)
+        nospace.compact(asked[0], last)
         # Each member deletes by itself, and counts pages as free a commit later: asked again, it answers when it is through.
-        at_once(lambda member: room.compact(member, last), asked)
+        at_once(lambda member: nospace.compact(member, last), asked)
         yield _measured(f"compact to revision {last}", before.in_use, _size(asked[0]).in_use, began)
     left = [*asked]
     while left:
         member, before = min(zip(left, at_once(_size, left), strict=True), key=lambda pair: pair[1].leader)
         began = time.monotonic()
         with guard(member):
-            prove.tell(member, "defrag", seconds=room.DEFRAG_SECONDS)
+            prove.tell(member, "defrag", seconds=nospace.DEFRAG_SECONDS)
         at_once(lambda one: prove.wait_healthy(one, lambda _: "", prove.SETTLE_SECONDS), asked)
         yield _measured(f"defragment {member.name}", before.size, _size(member).size, began)
         left.remove(member)

@@ -11,7 +11,7 @@ from typing import Protocol
 
 from requorum.errors import Refused
 from requorum.procedures import outage
-from requorum.procedures.values import Plan, Step
+from requorum.procedures.model import Plan, Step
 from requorum.reports.plan import Planned
 from requorum.shellwords import quote
 

@@ -10,23 +10,26 @@ from pathlib import Path
 import msgspec
 
 from requorum.errors import Refused, RequorumError, UsageError
-from requorum.hosts import files
+from requorum.evidence import codec
+from requorum.evidence.model import DbEvidence, Peer, Survey
 from requorum.hosts.connection import Connection, Here
-from requorum.hosts.everywhere import at_once
+from requorum.hosts.parallel import at_once
+from requorum.hosts.system import files
 from requorum.operations import survey as surveys
 from requorum.operations.hosts import World
-from requorum.procedures import make, names
-from requorum.procedures.values import Plan
+from requorum.procedures import names, recover
+from requorum.procedures.model import Plan
 from requorum.proof import access
 from requorum.reports.plan import Planned
 from requorum.reports.survey import SurveyAndVerdict
-from requorum.run import hook_origin, runbook, space, trial
-from requorum.run import journal as journals
-from requorum.run.steps import look_again
+from requorum.run.engine import runbook
+from requorum.run.hooks import origin
+from requorum.run.state import journal as journals
+from requorum.run.steps.common import resurvey
+from requorum.run.support import disk_probe, space
 from requorum.shellwords import quote
-from requorum.survey import codec, live
-from requorum.survey.evidence import DbEvidence, Peer, Survey
-from requorum.verdict.values import REBUILD, START_AS_IS
+from requorum.survey.member import status
+from requorum.verdict.model import REBUILD, START_AS_IS
 
 
 def plan_recovery(
@@ -47,7 +50,7 @@ def plan_recovery(
     """
     survey = surveys.survey_hosts(world, snapshots, powered_off, in_full=True)
     out = _members_named(survey, without)
-    judged = surveys.judged(look_again.only_reading(survey, out), seen_revision)
+    judged = surveys.judged(resurvey.only_reading(survey, out), seen_revision)
     planned = from_verdict(world, judged, powered_off=powered_off, without=out, source=source)
     return replace(planned, plan=access.gate_recovery(planned.plan, planned.survey, world.connections))
 
@@ -58,7 +61,7 @@ def from_verdict(
     """The same, where every disk was just read in full."""
     off = with_members(world, judged.survey, powered_off)
     gate_powered_off(world, judged.survey, off)
-    made = make.make_plan(
+    made = recover.make_plan(
         judged.survey,
         judged.verdict,
         run=new_run(),
@@ -67,7 +70,7 @@ def from_verdict(
         without=without,
         source_id=source,
     )
-    made = hook_origin.with_hooks(made, world.inventory)
+    made = origin.with_hooks(made, world.inventory)
     space.require_room(made, judged.survey)
     return Planned(survey=judged.survey, verdict=judged.verdict, plan=runbook.written_out(made))
 
@@ -78,10 +81,10 @@ def obstacle(world: World, judged: SurveyAndVerdict, powered_off: Sequence[str] 
         return ""
     try:
         off, tools = with_members(world, judged.survey, powered_off), world.programs.folder if world.programs else ""
-        planned = make.make_plan(judged.survey, judged.verdict, run=new_run(), tools=tools, powered_off=off)
+        planned = recover.make_plan(judged.survey, judged.verdict, run=new_run(), tools=tools, powered_off=off)
     except RequorumError as err:
         return "; ".join(filter(None, [err.message, err.hint]))
-    full = [member for member in planned.started if member.place.free < trial.START_BYTES]
+    full = [member for member in planned.started if member.place.free < disk_probe.START_BYTES]
     return "; ".join(
         f"room on {one.host}: only {one.place.free >> 20} MiB are free beside {one.place.data_dir}" for one in full
     )
@@ -141,7 +144,7 @@ def gate_powered_off(world: World, survey: Survey, powered_off: Sequence[str]) -
         urls |= {url for node in nodes if node.is_called(name) and not node.answers for url in node.peer_urls}
         surveyed = {member.name for member in survey.members}
         wanted = [(connection, url) for url in sorted(urls) for connection in tried] if name not in surveyed else []
-        answers = at_once(lambda pair: live.answers(*pair), wanted)
+        answers = at_once(lambda pair: status.answers(*pair), wanted)
         for (connection, url), answered in zip(wanted, answers, strict=True):
             if answered:
                 raise Refused(

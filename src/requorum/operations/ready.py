@@ -13,30 +13,32 @@ import anyio
 import msgspec
 
 from requorum import decoding
-from requorum.deployments import kubelet, reach
+from requorum.deployments import kubelet, name_resolution
 from requorum.errors import RequorumError
-from requorum.hosts import containers, files, memberfiles, openssh
+from requorum.evidence.model import DbEvidence, HostEvidence, MemberEvidence, Survey, Unknown
 from requorum.hosts.connection import SUDO_UNRESOLVED, Connection
-from requorum.hosts.everywhere import at_once
+from requorum.hosts.parallel import at_once
+from requorum.hosts.ssh import client
+from requorum.hosts.system import cri, files, member_files
 from requorum.inventory.inventory import Inventory
 from requorum.operations import plan as plans
 from requorum.operations import survey as surveys
 from requorum.operations.hosts import World
-from requorum.procedures import make, outage
+from requorum.procedures import outage, recover
 from requorum.procedures.authentication import user_store
-from requorum.procedures.values import PlanMember
+from requorum.procedures.model import PlanMember
 from requorum.proof import access, check, readiness
 from requorum.proof.readiness import Tried
 from requorum.reports.ready import Ready, ReadyHost
-from requorum.run import fallback, space, trial
-from requorum.run.journal import operator_here
+from requorum.run import manual_recovery
+from requorum.run.state.journal import operator_here
+from requorum.run.support import disk_probe, space
 from requorum.shellwords import quote
 from requorum.state import state_folder
 from requorum.survey import gather
-from requorum.survey.copies import ROOM_HINT
-from requorum.survey.evidence import DbEvidence, HostEvidence, MemberEvidence, Survey, Unknown
+from requorum.survey.member.copies import ROOM_HINT
 from requorum.verdict.decide import decide
-from requorum.verdict.values import Finding
+from requorum.verdict.model import Finding
 
 _CRIO_WIPES = (
     "CRI-O may delete its images after a power cut; keep the pause image and these in a registry or an archive that does not "
@@ -52,7 +54,7 @@ def check_ready(world: World, *, powered_off: Sequence[str] = ()) -> Ready:
     verdict, run = decide(survey), f"by-hand-{plans.new_run()}"
     tools = world.programs.folder if world.programs else ""
     members = {
-        member.host: make.planned_member(member, "restore", "", survey, tools, run)
+        member.host: recover.planned_member(member, "restore", "", survey, tools, run)
         for member in survey.members
         if not readiness.not_understood(member)
     }
@@ -82,7 +84,9 @@ def check_ready(world: World, *, powered_off: Sequence[str] = ()) -> Ready:
         accepted=accepted,
         seconds=outage.seconds(list(members.values())) if members else 0,
         losses=readiness.losses(survey, verdict) if members else {},
-        runbook=fallback.runbook(list(members.values()), survey.hosts, run, auth_enabled=user_store(survey).enabled)
+        runbook=manual_recovery.runbook(
+            list(members.values()), survey.hosts, run, auth_enabled=user_store(survey).enabled
+        )
         if whole
         else (),
     )
@@ -147,7 +151,7 @@ def _tried(world: World, survey: Survey, host: HostEvidence, member: PlanMember 
     if host.unreachable:
         address = next(one.address for one in world.inventory.hosts if one.name == host.name)
         why = host.unreachable.removeprefix(f"{host.name}: ")
-        yield "ssh", "danger", f"not reached: {why}; {openssh.hint_of(address, why)}"
+        yield "ssh", "danger", f"not reached: {why}; {client.hint_of(address, why)}"
         return
     if not host.address.local:
         yield from (("ssh", "danger", ""), ("host key", "danger", ""), ("root", "danger", ""))
@@ -168,12 +172,12 @@ def _asked(connection: Connection, survey: Survey, host: HostEvidence, member: P
     written, images = {}, [image for pod in host.pods for image in pod.images]
     if member is not None:
         place = member.place
-        need = written[place.data_dir] = max(trial.room_to_build(db), place.used + trial.START_BYTES)
+        need = written[place.data_dir] = max(disk_probe.room_to_build(db), place.used + disk_probe.START_BYTES)
         short = f"{place.free >> 20} MiB are free beside {place.data_dir}, and a recovery needs up to {need >> 20} MiB"
         yield "room", "danger", short if place.free < need else ""
-        path = connection.call(memberfiles.locked, [Path(name) for name in member.deployment.files])
+        path = connection.call(member_files.locked, [Path(name) for name in member.deployment.files])
         yield "settings", "danger", path and f"{path} may not be changed: chattr -i -a {quote(path)}"
-        yield "settings", "danger", reach.fault(connection, member.config)
+        yield "settings", "danger", name_resolution.fault(connection, member.config)
         images += filter(None, [member.pod_image])
     if images:
         yield from _images(connection, images)
@@ -185,7 +189,7 @@ def _images(connection: Connection, images: Sequence[str]) -> Iterator[Tried]:
     socket = kubelet.read(connection).socket
     if down := kubelet.runtime_fault(connection):
         yield "images", "danger", f"its images cannot be looked for: {down}"
-    elif not connection.call(containers.has_client, socket):
+    elif not connection.call(cri.has_client, socket):
         yield "images", "warning", f"its images were not checked: install crictl to query {socket}"
     else:
         yield from (("images", "danger", kubelet.lacks_image(connection, image)) for image in images)
@@ -196,7 +200,7 @@ def _images(connection: Connection, images: Sequence[str]) -> Iterator[Tried]:
 def _facts(survey: Survey, host: HostEvidence, member: PlanMember | None) -> dict[str, str]:
     facts = {
         "roles": ", ".join(host.roles),
-        "log in": "this machine" if host.address.local else openssh.login(host.address),
+        "log in": "this machine" if host.address.local else client.login(host.address),
         "stopped with etcd": ", ".join([*(pod.program for pod in host.pods), *(one.unit for one in host.services)]),
     }
     if member is not None:

@@ -8,22 +8,23 @@ from dataclasses import replace
 from pathlib import Path
 
 from requorum.errors import Refused, RequorumError, UsageError
+from requorum.evidence.model import DbEvidence, Survey, Unknown
 from requorum.hosts.connection import Here
 from requorum.operations import plan as plans
 from requorum.operations import survey as surveys
 from requorum.operations.hosts import find_programs
 from requorum.procedures import gates
-from requorum.procedures.make import seen_warning, unproven_warning
+from requorum.procedures.recover import seen_warning, unproven_warning
 from requorum.reasons import Reason, with_warnings
 from requorum.reports.rebuild import Rebuild, Rebuilt
-from requorum.run.steps.look_again import witnesses
+from requorum.run.steps.common.resurvey import witnesses
 from requorum.shellwords import quote
-from requorum.survey.evidence import DbEvidence, Survey, Unknown
-from requorum.verdict import around, values
-from requorum.verdict.values import Source, Verdict
-from requorum.workbench import audit, bench
+from requorum.verdict import model
+from requorum.verdict.checks import leftovers
+from requorum.verdict.model import Source, Verdict
+from requorum.workbench import audit, build
 from requorum.workbench.audit import Audit
-from requorum.workbench.bench import Part
+from requorum.workbench.build import Part
 from requorum.workbench.recipes import recipe_of
 
 
@@ -55,7 +56,7 @@ def rebuild(
     chosen = _choose(survey, verdict, source)
     folder = Path(tempfile.mkdtemp(prefix=".requorum-", dir=target.parent))
     try:
-        made = bench.build(recipe_of(chosen, _parts(chosen, survey)), folder / target.name, folder / "bench", programs)
+        made = build.build(recipe_of(chosen, _parts(chosen, survey)), folder / target.name, folder / "bench", programs)
         audited = _audited(survey, verdict, folder / target.name)
         if audited.differ and not source:
             raise Refused(
@@ -104,7 +105,7 @@ def _gate_dead(survey: Survey) -> None:
 def _gate_verdict(survey: Survey, verdict: Verdict, *, named: bool) -> None:
     if verdict.rebuild_refusal:
         raise Refused(verdict.rebuild_refusal, code=verdict.rebuild_refusal_code, hint=verdict.rebuild_hint)
-    why, hint = around.v2_refusal(survey)
+    why, hint = leftovers.v2_refusal(survey)
     if why and not named:
         raise Refused(why, code="v2-keys", hint=hint)
 
@@ -129,7 +130,7 @@ def _warnings(survey: Survey, verdict: Verdict, source: Source, audited: Audit, 
     out += unproven_warning(why)
     if source.revision < survey.seen_revision:
         out.append(seen_warning(survey.seen_revision, source.revision))
-    if keys := around.v2_keys(survey):
+    if keys := leftovers.v2_keys(survey):
         out.append(Reason(code="v2-keys-dropped", text=f"not in it: {keys}"))
     return (*out, *(Reason(code="source-differs", text=f"not in it: {difference}") for difference in audited.differ))
 
@@ -144,6 +145,6 @@ def _parts(source: Source, survey: Survey) -> tuple[Part, ...]:
 
 def _choose(survey: Survey, verdict: Verdict, source_id: str) -> Source:
     """The source that is built; what the disks leave undecided is decided by naming it."""
-    if verdict.kind == values.UNDECIDED and not source_id:
+    if verdict.kind == model.UNDECIDED and not source_id:
         raise Refused(verdict.summary, code="undecided", hint=gates.how_to_decide(verdict))
     return gates.choose(survey, verdict, source_id)

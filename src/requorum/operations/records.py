@@ -10,18 +10,20 @@ import msgspec
 
 from requorum import decoding
 from requorum.errors import UsageError
-from requorum.hosts import files
+from requorum.evidence import codec
 from requorum.hosts.connection import Connections
-from requorum.procedures.values import Plan
+from requorum.hosts.system import files
+from requorum.procedures.model import Plan
 from requorum.reports.runs import RunRow
-from requorum.run import formats, hook_journal, rollback
-from requorum.run import journal as journals
-from requorum.run.journal import Journal
+from requorum.run.engine import rollback
+from requorum.run.hooks import journal as hooks_journal
+from requorum.run.state import formats
+from requorum.run.state import journal as journals
+from requorum.run.state.journal import Journal
 from requorum.state import state_folder
-from requorum.survey import codec
-from requorum.verdict import rolled_back
-from requorum.verdict.values import Loss
-from requorum.verdict.words import loss_text
+from requorum.verdict.explain import rolled_back
+from requorum.verdict.explain.text import loss_text
+from requorum.verdict.model import Loss
 
 
 def of(journal: Journal) -> RunRow:
@@ -82,7 +84,7 @@ def close(journal: Journal) -> None:
     came back, gets a second record."""
     now = datetime.datetime.now(datetime.UTC).isoformat(timespec="milliseconds")
     row = replace(of(journal), cleaned_up=now, cleaned_by=journals.operator_here())
-    hook_journal.remove_output(journal)
+    hooks_journal.remove_output(journal)
     if journal.path.exists():
         os.truncate(journal.path, journal.path.stat().st_size)  # gives back the room that was reserved behind it
     files.write_durably(

@@ -10,30 +10,35 @@ from functools import partial
 import anyio
 import msgspec
 
-from requorum.deployments.runnames import is_power_run
+from requorum.deployments.run_names import is_power_run
 from requorum.errors import Refused, RequorumError, StoppedMidway, Unreachable, UsageError
 from requorum.etcd.binaries import Binaries
-from requorum.hosts import files
 from requorum.hosts.connection import Connections
+from requorum.hosts.system import files
 from requorum.operations import after_recovery, hosts, run_hosts
 from requorum.operations import plan as plans
 from requorum.operations.blockers import Blockers
 from requorum.operations.hosts import Where, World
 from requorum.operations.operator import Operator
+from requorum.procedures.model import Plan
 from requorum.procedures.names import of_plan
-from requorum.procedures.values import Plan
-from requorum.procedures.weaker import weaker
+from requorum.procedures.regressions import weaker
 from requorum.proof import access
 from requorum.proof.prove import Proof
 from requorum.reasons import Reason, merged, reasons_of, with_warnings
 from requorum.reports.plan import Planned
 from requorum.reports.runs import LeftFenced, Recovery, Snapshot
 from requorum.reports.survey import SurveyAndVerdict
-from requorum.run import alive, execute, fetch, hook_origin, lock, membership, precheck, runbook, space, wayout
-from requorum.run import journal as journals
-from requorum.run.context import Context
-from requorum.run.journal import Journal
-from requorum.run.steps import finish_snapshot, join_anew, look_again, pin_images, restore_beside, start_services
+from requorum.run.engine import execute, hints, precheck, runbook
+from requorum.run.hooks import origin
+from requorum.run.state import journal as journals
+from requorum.run.state import lock, takeover
+from requorum.run.state.journal import Journal
+from requorum.run.steps.common import finish_snapshot, pin_images, resurvey, start_services
+from requorum.run.steps.replace import rejoin
+from requorum.run.steps.restore import stage
+from requorum.run.support import live_guard, member_api, space
+from requorum.run.support.context import Context
 from requorum.state import state_folder
 from requorum.verdict.decide import decide
 
@@ -127,13 +132,13 @@ def resume(
     with opened(run, at, without) as journal, by_state(journal):
         gate_recovery(journal)
         if journal.state:
-            raise UsageError(f"run {run} is {journal.state}", hint=wayout.hint(journal))
+            raise UsageError(f"run {run} is {journal.state}", hint=hints.hint(journal))
         operator.gate_presence()
         operator.gate_name(journal.plan.cluster)
         leaving = gate_absent(journal, without)
         programs = hosts.programs_of_plan(journal.plan, at)
         context = run_hosts.context_of(journal, at)
-        membership.require_root(context)
+        member_api.require_root(context)
         access.warn_if_missing(journal.plan, context.connections, at.tell)
         report = _whole(carry_out(journal, programs, operator, take_over=take_over, leaving=leaving))
     return after_recovery.finish(report, at, operator)
@@ -152,7 +157,7 @@ def remaining(run: str, at: Where) -> list[str]:
     """What is left of a run, as the lines of a runbook; changes nothing on its hosts."""
     with opened(run, at) as journal:
         if journal.state:
-            raise UsageError(f"run {run} is {journal.state}", hint=wayout.hint(journal))
+            raise UsageError(f"run {run} is {journal.state}", hint=hints.hint(journal))
         return runbook.rest_as_text(journal.plan, tuple(journal.done))
 
 
@@ -163,27 +168,29 @@ def gate_absent(journal: Journal, without: Sequence[str]) -> dict[str, str]:
     if lost := {name: why for name, why in silent.items() if name not in hosts_named(journal.plan, without)}:
         raise StoppedMidway(
             "; ".join(f"{name}: {why}" for name, why in lost.items()),
-            changed=wayout.changed(journal),
-            hint=wayout.hint(journal, [*silent]),
+            changed=hints.changed(journal),
+            hint=hints.hint(journal, [*silent]),
         )
     if not silent:
         return {}
-    if why := wayout.why_not_without(journal, [*silent]):
+    if why := hints.why_not_without(journal, [*silent]):
         raise Refused(
             f"the run cannot go on without {', '.join(silent)}: {why}",
             code="host-needed",
-            changed=wayout.changed(journal),
-            hint=wayout.hint(journal, [*silent]),
+            changed=hints.changed(journal),
+            hint=hints.hint(journal, [*silent]),
         )
     journal.leave_out(silent)
     gone = [member for member in journal.plan.members if member.host in silent and not journal.plan.switches]
     assert journal.connections is not None
-    if url := alive.answering(Context(journal=journal, connections=journal.connections, ask=lambda _: False), gone):
+    if url := live_guard.answering(
+        Context(journal=journal, connections=journal.connections, ask=lambda _: False), gone
+    ):
         raise Refused(
             f"{url} answers, and its host was to be left out: it could form a cluster of its own",
             code="member-running",
-            changed=wayout.changed(journal),
-            hint=f"stop that etcd, or power its host off, then type the command again; {wayout.hint(journal)}",
+            changed=hints.changed(journal),
+            hint=f"stop that etcd, or power its host off, then type the command again; {hints.hint(journal)}",
         )
     return silent
 
@@ -201,8 +208,8 @@ def opened(run: str, at: Where, without: Sequence[str] = ()) -> Iterator[Journal
     if not journals.known_here(run) and (at := run_hosts.for_run(run, at)).given:
         with hosts.opened(at) as world:
             programs = world.programs.folder if world.programs else ""
-            fetch.fetch(run, world.inventory, world.connections, programs)
-            hook_origin.remember(run, world.inventory)
+            takeover.fetch(run, world.inventory, world.connections, programs)
+            origin.remember(run, world.inventory)
     plan = journals.load_plan(run)
     gone = hosts_named(plan, without)
     with hosts.of_plan(plan, at, gone) as connections:
@@ -218,7 +225,7 @@ def by_state(journal: Journal) -> Iterator[None]:
         inner = err
         while isinstance(inner, BaseExceptionGroup) and len(inner.exceptions) == 1:
             inner = inner.exceptions[0]
-        if wayout.has_changed(journal):
+        if hints.has_changed(journal):
             if isinstance(inner, KeyboardInterrupt):
                 raise execute.interruption(journal) from err
             if isinstance(inner, OSError) or (isinstance(inner, RequorumError) and inner.exit_code in _UNCHANGED):
@@ -237,15 +244,15 @@ def _midway(journal: Journal, err: OSError | RequorumError) -> StoppedMidway:
     gone = err.hosts if isinstance(err, Unreachable) else ()
     return StoppedMidway(
         execute.text_of(err),
-        changed=wayout.changed(journal),
-        hint="; ".join(one for one in (hint, wayout.hint(journal, gone)) if one),
+        changed=hints.changed(journal),
+        hint="; ".join(one for one in (hint, hints.hint(journal, gone)) if one),
     )
 
 
 def _journal(plan: Plan, connections: Connections) -> Journal:
     if (state_folder() / "runs" / plan.run).exists():
         raise UsageError(f"run {plan.run} has already started", hint=f"requorum resume {plan.run}")
-    return journals.create(hook_origin.without_commands(plan), connections)
+    return journals.create(origin.without_commands(plan), connections)
 
 
 def _whole(recovery: Recovery | None) -> Recovery:
@@ -256,11 +263,11 @@ def _whole(recovery: Recovery | None) -> Recovery:
 def _gate_world(plan: Plan, connections: Connections, programs: Binaries | None, operator: Operator) -> None:
     """A plan that was saved goes on only if the disks still say what it was made from; where they promise less the operator
     is asked, and without one it is refused."""
-    survey = anyio.run(look_again.survey_again, plan, connections, programs)
+    survey = anyio.run(resurvey.survey_again, plan, connections, programs)
     verdict = decide(survey)
     try:
-        now = look_again.plan_now(plan, survey, verdict)
-        why = look_again.another_to_the_letter(plan, now)
+        now = resurvey.plan_now(plan, survey, verdict)
+        why = resurvey.another_to_the_letter(plan, now)
         less = weaker(plan, now)
     except RequorumError as err:
         why, less = err.message, ()
@@ -340,7 +347,7 @@ def carry_out(
 def _report(journal: Journal, proof: Proof) -> Recovery:
     plan = journal.plan  # what the last look at the disks decided
     saved = finish_snapshot.STEP.of(journal)
-    joined = {member.name: join_anew.STEP.of(journal, member.name) for member in plan.members if member.rejoins}
+    joined = {member.name: rejoin.STEP.of(journal, member.name) for member in plan.members if member.rejoins}
     failed = {name: joined_anew.failed for name, joined_anew in joined.items() if joined_anew and joined_anew.failed}
     last = next(
         (joined_anew.proof for joined_anew in reversed(joined.values()) if joined_anew and joined_anew.proof), None
@@ -383,7 +390,7 @@ def _report(journal: Journal, proof: Proof) -> Recovery:
 
 def _given_up(journal: Journal) -> list[Reason]:
     """What other disks hold, and the source that the operator named does not."""
-    audit = restore_beside.audit_of(journal)
+    audit = stage.audit_of(journal)
     return [
         Reason(code="source-differs", text=f"given up, and kept in the old data: {difference}")
         for difference in audit.differ
@@ -403,6 +410,6 @@ def service_warnings(journal: Journal) -> list[Reason]:
             out += [Reason(code="apiserver-not-ready", subject=host.name, text=text) for text in returned.not_ready]
             out += [Reason(code="service-held", subject=host.name, text=text) for text in returned.held]
     for member in journal.plan.members:
-        if member.rejoins and (joined := join_anew.STEP.of(journal, member.name)):
+        if member.rejoins and (joined := rejoin.STEP.of(journal, member.name)):
             out += [Reason(code="apiserver-not-ready", subject=member.host, text=text) for text in joined.not_ready]
     return out

@@ -2,6 +2,7 @@
 
 from collections.abc import Sequence
 
+from requorum.evidence.model import LiveEvidence
 from requorum.operations import check, recover, rollback
 from requorum.operations import plan as plans
 from requorum.operations import survey as surveys
@@ -13,8 +14,8 @@ from requorum.procedures.replace import member_named, replace_plan, serves
 from requorum.reports.plan import Planned
 from requorum.reports.runs import Recovery
 from requorum.reports.survey import SurveyAndVerdict
-from requorum.run import alive, runbook
-from requorum.survey.evidence import LiveEvidence
+from requorum.run.engine import runbook
+from requorum.run.support import live_guard
 
 
 def plan_replacement(world: World, name: str, *, on: str = "", powered_off: Sequence[str] = ()) -> Planned:
@@ -40,7 +41,7 @@ def _plan(world: World, judged: SurveyAndVerdict, name: str, on: str, powered_of
     )
     answers = [member.live for member in judged.survey.members if isinstance(member.live, LiveEvidence)]
     listed = [peer for answer in answers for peer in answer.members]
-    alive.refuse_answering(made, listed, [world.connections[member.host] for member in made.members])
+    live_guard.refuse_answering(made, listed, [world.connections[member.host] for member in made.members])
     return Planned(survey=judged.survey, verdict=judged.verdict, plan=runbook.written_out(made))
 
 

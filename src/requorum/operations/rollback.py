@@ -13,20 +13,23 @@ from requorum import shellwords
 from requorum.deployments import kinds
 from requorum.deployments.values import BY_HAND
 from requorum.errors import Locked, Refused, RequorumError, UsageError
-from requorum.hosts import files, net
-from requorum.hosts.everywhere import at_once
+from requorum.hosts.parallel import at_once
+from requorum.hosts.system import files, net
 from requorum.operations import hosts, recover
 from requorum.operations.hosts import Where
 from requorum.operations.operator import Operator
-from requorum.procedures.values import PlanMember, trees_of, work_of
+from requorum.procedures.model import PlanMember, trees_of, work_of
 from requorum.reports.runs import PartLeft, Refusal, Rollback, RollbackPreview
-from requorum.run import holdings, lock, membership, order, preview, strays, superseded, wayout, writes
-from requorum.run import journal as journals
-from requorum.run import rollback as rollback_run
-from requorum.run.context import Context
-from requorum.run.holdings import Holding
-from requorum.run.journal import Journal
-from requorum.run.writes import Count
+from requorum.run.engine import hints, rollback_preview, strays, superseded
+from requorum.run.engine import rollback as rollback_run
+from requorum.run.history import data_extent, run_order, writes
+from requorum.run.history.data_extent import Holding
+from requorum.run.history.writes import Count
+from requorum.run.state import journal as journals
+from requorum.run.state import lock
+from requorum.run.state.journal import Journal
+from requorum.run.support import member_api
+from requorum.run.support.context import Context
 from requorum.state import state_folder
 
 
@@ -47,11 +50,11 @@ def roll_back(
     with recover.opened(run, at, without) as journal, recover.by_state(journal):
         recover.gate_recovery(journal)
         context = _context(journal, at, take_over=take_over)
-        current = holdings.current(context)
+        current = data_extent.current(context)
         _gate(context, current)
         first = writes.first_revision(context)
         expected = _going_out_of_service(context, first, current)
-        name = holdings.current_name(context.plan, current)
+        name = data_extent.current_name(context.plan, current)
         operator.gate(_question(run, name, expected), name, also=(context.plan.cluster,))
         if operator.yes:
             _gate_writes(journal, expected, discard_writes)
@@ -67,10 +70,10 @@ def finish_fenced(run: str, at: Where, operator: Operator) -> bool:
     """
     with recover.opened(run, at) as journal, recover.by_state(journal):
         if journal.state != journals.ROLLING_BACK:
-            raise UsageError(f"no rollback of run {run} is under way", hint=wayout.hint(journal))
+            raise UsageError(f"no rollback of run {run} is under way", hint=hints.hint(journal))
         context = replace(_context(journal, at, take_over=False), holder=f"{BY_HAND}{run}")
         try:
-            _gate(context, holdings.current(context))
+            _gate(context, data_extent.current(context))
         except Refused as err:
             if err.code != "run-superseded":
                 raise
@@ -101,14 +104,14 @@ def dry_run(
     with _borrowed(run), recover.opened(run, at, without) as journal:
         recover.gate_recovery(journal)
         context = _context(journal, at, take_over=take_over)
-        current = holdings.current(context)
-        report = RollbackPreview(run=run, cluster=holdings.current_name(context.plan, current))
+        current = data_extent.current(context)
+        report = RollbackPreview(run=run, cluster=data_extent.current_name(context.plan, current))
         try:
             _gate(context, current)
             expected = _going_out_of_service(context, writes.first_revision(context), current)
             report = replace(
                 report,
-                actions=preview.actions(context),
+                actions=rollback_preview.actions(context),
                 set_aside_writes=expected.writes,
                 writes_exact=expected.exact,
                 left=_parts_left(rollback_run.skipped_hosts(journal)),
@@ -123,7 +126,7 @@ def dry_run(
 
 def writes_since(context: Context) -> int:
     """Return how many writes the run's members have accepted, or -1 if none of them shows it."""
-    return writes.in_service(context, writes.first_revision(context), holdings.current(context)).writes
+    return writes.in_service(context, writes.first_revision(context), data_extent.current(context)).writes
 
 
 @contextlib.contextmanager
@@ -154,8 +157,8 @@ def _gate(context: Context, current: Sequence[Holding]) -> None:
     """Raise whatever refuses the rollback, whoever confirms it."""
     journal, run = context.journal, context.plan.run
     if journal.state == journals.ROLLED_BACK:
-        raise UsageError(f"run {run} was rolled back already", hint=wayout.hint(journal))
-    found = superseded.by_run(context, order.later_runs(journal))
+        raise UsageError(f"run {run} was rolled back already", hint=hints.hint(journal))
+    found = superseded.by_run(context, run_order.later_runs(journal))
     if found is None:
         _gate_locks(context)  # a later run that has not finished explains other cluster ids, too
         found = superseded.by_data(context, current)
@@ -163,7 +166,7 @@ def _gate(context: Context, current: Sequence[Holding]) -> None:
         raise superseded.refusal(run, found)
     _gate_lost_journal(context)
     if any(step.kind == "add learner" for step in context.begun()):
-        membership.require_root(context)
+        member_api.require_root(context)
     rollback_run.gate(context)
 
 
@@ -175,7 +178,7 @@ def _gate_locks(context: Context) -> None:
                 lock.gate_take(host, member, run, take_over=context.take_over, command="rollback")
         except Locked:
             raise
-        except holdings.UNREADABLE:
+        except data_extent.UNREADABLE:
             continue  # the rollback skips this host, and reports why
 
 
@@ -184,7 +187,7 @@ def _gate_lost_journal(context: Context) -> None:
     journal, run = context.journal, context.plan.run
     if journal.begun:
         return
-    for member in holdings.reachable(context):
+    for member in data_extent.reachable(context):
         work = Path(work_of(member, run))
         host = context.host(member)
         fenced = kinds.of(member.deployment).fenced_by(host, member.deployment) == run
@@ -231,9 +234,9 @@ def _record(journal: Journal, counted: Count, *, here_only: bool = False) -> Non
 def _report(context: Context, first: int, undone: int, left: dict[str, str]) -> Rollback:
     """Count again in the data that was set aside: clients may have written since the question."""
     journal = context.journal
-    members = [member for member in holdings.reachable(context) if member.host not in left]
+    members = [member for member in data_extent.reachable(context) if member.host not in left]
     served = writes.may_have_served(context)
-    aside = holdings.kept(context, holdings.ROLLED_BACK, members) if served else []
+    aside = data_extent.kept(context, data_extent.ROLLED_BACK, members) if served else []
     counted = writes.set_aside(context, first, aside)
     if left and journal.discarded > max(counted.writes, 0):  # the newest data is on a host that was skipped
         counted = Count(writes=journal.discarded, exact=False)
@@ -248,7 +251,7 @@ def _report(context: Context, first: int, undone: int, left: dict[str, str]) -> 
         writes_exact=counted.exact,
         left=_parts_left(left),
         removed=_removed(context),
-        set_aside=holdings.locations(context, (holdings.ROLLED_BACK,), members) if served else (),
+        set_aside=data_extent.locations(context, (data_extent.ROLLED_BACK,), members) if served else (),
         bring_back=f"requorum rollback {context.plan.run} --undo" if counted.writes else "",
         running=tuple(member.name for member, runs in zip(members, running, strict=True) if runs),
         stopped=tuple(member.name for member, runs in zip(members, running, strict=True) if runs is False),
@@ -266,14 +269,14 @@ def _has_manual_fence(context: Context, member: PlanMember) -> bool:
         return False
     try:
         return kinds.of(member.deployment).fenced_by(context.host(member), member.deployment) == before
-    except holdings.UNREADABLE:
+    except data_extent.UNREADABLE:
         return False
 
 
 def _is_held(context: Context, member: PlanMember) -> bool:
     try:
         return strays.is_held(context, member)
-    except holdings.UNREADABLE:
+    except data_extent.UNREADABLE:
         return False
 
 
@@ -296,8 +299,8 @@ def _is_silent(journal: Journal, member: PlanMember) -> bool:
 
 def _is_running(context: Context, member: PlanMember) -> bool | None:
     try:
-        return holdings.is_running(context, member)
-    except holdings.UNREADABLE:
+        return data_extent.is_running(context, member)
+    except data_extent.UNREADABLE:
         return None
 
 

@@ -11,10 +11,10 @@ from requorum.inventory import find
 from requorum.inventory.inventory import Host, Inventory
 from requorum.operations import hosts
 from requorum.operations.hosts import Where, World
-from requorum.procedures.values import Plan
-from requorum.run import journal as journals
-from requorum.run.context import Context
-from requorum.run.journal import Journal
+from requorum.procedures.model import Plan
+from requorum.run.state import journal as journals
+from requorum.run.state.journal import Journal
+from requorum.run.support.context import Context
 from requorum.state import state_folder
 
 

@@ -5,14 +5,14 @@ from dataclasses import replace
 from functools import partial
 
 from requorum.errors import RequorumError
-from requorum.hosts.everywhere import at_once
+from requorum.hosts.parallel import at_once
 from requorum.operations import hosts, records, run_hosts
 from requorum.operations.cleanup import clean_up
 from requorum.operations.hosts import Where
 from requorum.reports.runs import Cleaned, RunOnHosts, Runs
-from requorum.run import fetch
-from requorum.run import journal as journals
-from requorum.run.journal import Journal
+from requorum.run.state import journal as journals
+from requorum.run.state import takeover
+from requorum.run.state.journal import Journal
 
 __all__ = ["Cleaned", "clean_up", "known"]
 
@@ -42,7 +42,7 @@ def _on_hosts(at: Where) -> tuple[tuple[RunOnHosts, ...], tuple[str, ...]]:
         with hosts.opened(at) as world:
             absent = hosts.absent(world.connections)
             answering = tuple(host for host in world.inventory.hosts if host.name not in absent)
-            found = fetch.known(replace(world.inventory, hosts=answering), world.connections)
+            found = takeover.known(replace(world.inventory, hosts=answering), world.connections)
     except RequorumError as err:
         if at.hosts or (at.inventory_path and at.typed):
             raise

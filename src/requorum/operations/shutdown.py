@@ -8,27 +8,30 @@ from collections.abc import Callable, Iterator, Sequence
 from dataclasses import replace
 
 from requorum.errors import Locked, RequorumError, Unreachable, UsageError
-from requorum.hosts import net
-from requorum.hosts.everywhere import at_once, in_time
-from requorum.operations import hosts, machines, recover, together
+from requorum.evidence.model import SHUTDOWN, Survey
+from requorum.evidence.shutdown_record import PowerOff
+from requorum.hosts.parallel import at_once, in_time
+from requorum.hosts.system import net
+from requorum.operations import hosts, machines, multi_cluster, recover
 from requorum.operations import plan as plans
 from requorum.operations import shutdown_checks as checks
 from requorum.operations import survey as surveys
 from requorum.operations.hosts import Where, World
 from requorum.operations.operator import Operator
 from requorum.procedures import shutdown as procedure
-from requorum.procedures.values import Plan, Power
+from requorum.procedures.model import Plan, Power
 from requorum.reasons import Reason, add_warnings, reasons_of, with_warnings
 from requorum.reports.plan import Planned
 from requorum.reports.power import Shutdown
 from requorum.reports.runs import PartLeft
-from requorum.run import earlier, fetch, hook_origin, last_resort, lock, power, runbook, wayout
-from requorum.run.journal import Journal
-from requorum.run.steps import certify
+from requorum.run.engine import emergency_stop, hints, runbook
+from requorum.run.hooks import origin
+from requorum.run.state import lock, previous_runs, takeover
+from requorum.run.state.journal import Journal
+from requorum.run.steps.power import record_state
+from requorum.run.support import power
 from requorum.survey import gather
-from requorum.survey.evidence import SHUTDOWN, Survey
-from requorum.survey.poweroff_values import PowerOff
-from requorum.verdict import poweroff
+from requorum.verdict.cluster import shutdown_record
 
 REACH, CHECKS, LAST_RESORT, MACHINES = 0.15, 0.15, 0.25, 0.2
 """The shares of a time limit: to reach the hosts, for the checks, kept for the last resort, and kept for the machines to go."""
@@ -60,7 +63,7 @@ def plan_shutdown(
         first = world is worlds[0]
         own = wanted if first else replace(wanted, drain=0.0, kubeconfig="")
         try:
-            with together.turn_of(world, worlds):
+            with multi_cluster.turn_of(world, worlds):
                 planned = _plan(at, world, own, back_by, powered_off, within, take_over, alone=len(worlds) == 1)
                 gate_name(planned.plan.cluster)
         except RequorumError as err:
@@ -89,26 +92,26 @@ def _plan(
 ) -> Planned:
     survey, silent = _surveyed(world, powered_off, within)
     verdict, absent = surveys.judged(survey).verdict, (*powered_off, *silent)
-    workers = fetch.workers_of(world.inventory)
+    workers = takeover.workers_of(world.inventory)
     worker_names = {worker.name for worker in workers}
     off = plans.with_members(world, survey, [name for name in absent if name not in worker_names])
     try:
-        before = earlier.look(survey, world.connections, take_over=take_over)
+        before = previous_runs.look(survey, world.connections, take_over=take_over)
     except RequorumError as err:
         if math.isinf(within) or _must_yield(err):
             raise
-        before = earlier.Earlier()
+        before = previous_runs.Earlier()
     others = checks.other_clusters(world, survey, max(CHECKS * within, LEAST_REACH_SECONDS)) if alone else {}
     wanted = replace(
         wanted,
-        cordoned=poweroff.cordoned(survey),
+        cordoned=shutdown_record.cordoned(survey),
         not_stopped=checks.answering_unseen(world, survey),
         shared=tuple(sorted({name for names in others.values() for name in names})),
         workers=tuple(host for host in workers if host.name not in powered_off),
     )
     beside = procedure.running_beside(others, wanted)
     run, tools = plans.new_run() + SHUTDOWN, world.programs.folder if world.programs else ""
-    hook_origin.remember(run, world.inventory)  # rolling a shutdown back is a startup
+    origin.remember(run, world.inventory)  # rolling a shutdown back is a startup
     if procedure.is_down(survey, wanted) and not before.interrupted:
         down = with_warnings(
             replace(
@@ -211,7 +214,7 @@ def shut_down(
             now = time.monotonic()
             by = stopped_by if world is every[-1][0] else now + (1 - LATER) * (stopped_by - now)
             done = [f"{one.cluster} is shut down{' in part' * bool(one.left)}" for one in reports if not one.already]
-            with together.turn_of(world, worlds, done):
+            with multi_cluster.turn_of(world, worlds, done):
                 report = _carried_out(planned, world, operator, by, take_over=take_over)
             if planned.plan.power.poweroff:
                 report = machines.power_off(planned.plan, world.connections, at, report, deadline)
@@ -237,7 +240,7 @@ def resume(
     with recover.opened(run, at, without) as journal, recover.by_state(journal):
         assert journal.connections is not None
         if journal.state:
-            raise UsageError(f"run {run} is {journal.state}", hint=wayout.hint(journal))
+            raise UsageError(f"run {run} is {journal.state}", hint=hints.hint(journal))
         operator.gate(procedure.announcement(journal.plan), journal.plan.cluster)
         leaving = recover.gate_absent(journal, without)
         recover.carry_out(
@@ -271,7 +274,7 @@ def _hurried(planned: Planned, world: World, operator: Operator, deadline: float
         else:
             return _report(plan, journal)
         watch.phase(0, 0, "stop everything at once, each host by itself")
-        left = last_resort.stop_everything(
+        left = emergency_stop.stop_everything(
             plan, world.connections, min(max(deadline - time.monotonic(), LEAST_REACH_SECONDS), machines.OFF_SECONDS)
         )
     report = _report(plan, journal)
@@ -291,7 +294,7 @@ def _doubts(certificate: PowerOff) -> list[Reason]:
 
 
 def _already(planned: Planned) -> Shutdown:
-    certificate = poweroff.in_force(planned.survey.members)
+    certificate = shutdown_record.in_force(planned.survey.members)
     assert certificate is not None
     updated = replace(
         _report(planned.plan, None),
@@ -304,7 +307,7 @@ def _already(planned: Planned) -> Shutdown:
 
 
 def _report(plan: Plan, journal: Journal | None) -> Shutdown:
-    certificate = certify.STEP.of(journal) if journal else None
+    certificate = record_state.STEP.of(journal) if journal else None
     said = power.outcomes(journal) if journal else []
     unsafe = {*plan.power.not_stopped, *plan.power.shared, *(journal.left_out if journal else ())}
     report = Shutdown(

@@ -6,20 +6,20 @@ import time
 from collections.abc import Sequence
 
 from requorum.errors import RequorumError
-from requorum.hosts import net
-from requorum.hosts.everywhere import at_once, in_time
+from requorum.evidence.model import DbEvidence, Survey
+from requorum.hosts.parallel import at_once, in_time
+from requorum.hosts.system import net
 from requorum.inventory.inventory import Host, neighbours
 from requorum.kubernetes import nodes, objects
 from requorum.operations import check, workers
 from requorum.operations.hosts import Where, World
 from requorum.procedures import shutdown as procedure
-from requorum.procedures.values import Power
+from requorum.procedures.model import Power
 from requorum.proof.kubernetes import kubectl_for
 from requorum.reasons import Reason
 from requorum.survey import gather
-from requorum.survey.certificates import of_kubernetes
-from requorum.survey.evidence import DbEvidence, Survey
-from requorum.verdict.witnesses import runs_now
+from requorum.survey.member.tls import of_kubernetes
+from requorum.verdict.cluster.wal_checks import runs_now
 
 
 def answering_unseen(world: World, survey: Survey) -> tuple[str, ...]:

@@ -7,32 +7,46 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, replace
 
-from requorum.deployments import reach
+from requorum.deployments import name_resolution
 from requorum.errors import Refused, RequorumError, StoppedMidway, Unreachable, UsageError
-from requorum.hosts import machine, net
-from requorum.hosts.everywhere import at_once
+from requorum.evidence.model import STARTUP, MemberConfig, Survey, Unknown
+from requorum.hosts import machine
+from requorum.hosts.parallel import at_once
+from requorum.hosts.system import net
 from requorum.inventory.inventory import neighbours
-from requorum.operations import after_recovery, check, hosts, machines, recover, run_hosts, shutdown_checks, together
+from requorum.operations import (
+    after_recovery,
+    check,
+    hosts,
+    machines,
+    multi_cluster,
+    recover,
+    run_hosts,
+    shutdown_checks,
+)
 from requorum.operations import plan as plans
 from requorum.operations import survey as surveys
 from requorum.operations.hosts import Where, World
 from requorum.operations.operator import Operator
 from requorum.procedures import gates, shutdown
 from requorum.procedures import startup as procedure
-from requorum.procedures.values import Plan, Power
+from requorum.procedures.model import Plan, Power
 from requorum.proof import access
 from requorum.reasons import Reason, merged, reasons_of, texts, with_warnings
 from requorum.reports.plan import Planned
 from requorum.reports.power import Startup
 from requorum.reports.runs import Recovery
 from requorum.reports.survey import SurveyAndVerdict
-from requorum.run import alive, earlier, hook_origin, power, runbook, wayout
-from requorum.run import journal as journals
-from requorum.run.journal import Journal
-from requorum.run.steps import pin_images, prove_return, uncordon
+from requorum.run.engine import hints, runbook
+from requorum.run.hooks import origin
+from requorum.run.state import journal as journals
+from requorum.run.state import previous_runs
+from requorum.run.state.journal import Journal
+from requorum.run.steps.common import pin_images
+from requorum.run.steps.power import uncordon, verify_startup
+from requorum.run.support import live_guard, power
 from requorum.shellwords import quote
-from requorum.survey.evidence import STARTUP, MemberConfig, Survey, Unknown
-from requorum.verdict import poweroff
+from requorum.verdict.cluster import shutdown_record
 
 BOOT_SECONDS = 600.0
 """So long hosts that were woken are waited for, unless another time is named."""
@@ -49,8 +63,8 @@ class NotStarted(Refused):
     def __init__(self, why: str, judged: SurveyAndVerdict, called: str) -> None:
         forced = "; if that was done on purpose: requorum startup --force passes over the certificate"
         hint = "requorum survey --verify says what to type, and what would be lost; after that, requorum startup does the rest"
-        hint += forced if poweroff.in_force(judged.survey.members) else ""
-        super().__init__(why, changed=UNCHANGED, hint=poweroff.mixed_up(judged.survey) or hint)
+        hint += forced if shutdown_record.in_force(judged.survey.members) else ""
+        super().__init__(why, changed=UNCHANGED, hint=shutdown_record.mixed_up(judged.survey) or hint)
         self.judged, self.called = judged, called
 
 
@@ -62,7 +76,7 @@ class _Found:
     survey: Survey
     judged: SurveyAndVerdict
     named: Sequence[str]
-    before: earlier.Earlier
+    before: previous_runs.Earlier
     decision: procedure.Decision
     clocks: Sequence[Reason]
     notes: Sequence[str]
@@ -112,11 +126,11 @@ def _start_each(
         off = [name for name in powered_off if name not in workers]
         judged, done = list[_Found](), list[str]()
         for world in worlds:
-            with together.turn_of(world, worlds):
+            with multi_cluster.turn_of(world, worlds):
                 judged.append(found := _judge(world, wanted, off, at.tell, take_over=take_over))
                 operator.gate_name(found.judged.verdict.cluster)
         for world, found in reversed([*zip(worlds, judged, strict=True)]):
-            with together.turn_of(world, worlds, done):
+            with multi_cluster.turn_of(world, worlds, done):
                 report = _start(world, found, operator, wanted, off, at.tell, take_over=take_over)
             done.append(f"{report.cluster} is up")
             yield report
@@ -131,7 +145,7 @@ def switch_on_after(
         assert journal.connections is not None
         plan = journal.plan
         if journal.state == journals.ROLLED_BACK or (journal.state and plan.kind == "startup"):
-            raise UsageError(f"run {run} is {journal.state}", hint=wayout.hint(journal))
+            raise UsageError(f"run {run} is {journal.state}", hint=hints.hint(journal))
         inventory = after_recovery.inherit(run_hosts.inventory_of(plan), plan, at)
         world = World(inventory=inventory, connections=journal.connections, programs=hosts.programs_of_plan(plan, at))
         wanted = plan.power if plan.kind == "startup" else Power(kubeconfig=plan.power.kubeconfig)
@@ -148,7 +162,7 @@ def switch_on_after(
 
 
 def _gate_later(plan: Plan, survey: Survey) -> None:
-    last = poweroff.in_force(survey.members)
+    last = shutdown_record.in_force(survey.members)
     if last and last.run != plan.run and last.serial >= plan.power.serial:
         raise Refused(
             f"{last.by} has shut the cluster down since, in run {last.run}",
@@ -165,11 +179,11 @@ def _judge(
     names = _answering(world, off)
     with ThreadPoolExecutor(max_workers=1) as pool:
         asking = pool.submit(at_once, lambda name: machine.time_service(world.connections[name]), names)
-        survey = poweroff.vouched(_surveyed(world, off, tell))
+        survey = shutdown_record.vouched(_surveyed(world, off, tell))
     services = dict(zip(names, asking.result(), strict=True))
     named = plans.with_members(world, survey, off)
-    before = earlier.look(survey, world.connections, take_over=take_over)
-    judged = surveys.judged(poweroff.ignored(survey) if wanted.force else survey)
+    before = previous_runs.look(survey, world.connections, take_over=take_over)
+    judged = surveys.judged(shutdown_record.ignored(survey) if wanted.force else survey)
     clocks, notes = _clocks(survey, services, force=wanted.force)
     decision = procedure.decide(judged.survey, judged.verdict, interrupted=before.interrupted, forced=wanted.force)
     if decision.way == "refuse":
@@ -201,7 +215,7 @@ def _start(
             recovery = recover.begin(
                 plans.from_verdict(world, judged, powered_off=off), world, operator, take_over=take_over
             )
-        except alive.Lives:
+        except live_guard.Lives:
             if looks == 1:
                 raise
             tell("etcd has come up by itself meanwhile")
@@ -218,7 +232,9 @@ def _start(
     run, tools = plans.new_run() + STARTUP, world.programs.folder if world.programs else ""
     stopped = neighbours(world.inventory).keys() - shutdown_checks.other_clusters(world, survey, COMING_SECONDS).keys()
     main = world.inventory.main
-    wanted = replace(wanted, cordoned=poweroff.cordoned(survey), etcd_only=main is not None and main.cluster in stopped)
+    wanted = replace(
+        wanted, cordoned=shutdown_record.cordoned(survey), etcd_only=main is not None and main.cluster in stopped
+    )
     plan = procedure.startup_plan(
         judged.survey, judged.verdict, decision, wanted, run=run, tools=tools, ran=found.before.ran
     )
@@ -245,7 +261,7 @@ def _start(
         ),
         warnings,
     )
-    plan = hook_origin.with_hooks(plan, world.inventory)
+    plan = origin.with_hooks(plan, world.inventory)
     planned = Planned(survey=judged.survey, verdict=judged.verdict, plan=runbook.written_out(plan))
     operator.show(planned)
     operator.gate(f"This starts {plan.cluster}.", plan.cluster)
@@ -351,7 +367,7 @@ def _lost_addresses(world: World, survey: Survey, names: Sequence[str]) -> Itera
         if member.name not in names or isinstance(by, Unknown) or not isinstance(member.config, MemberConfig):
             continue
         on_host = not by.image or "kubelet.service" in by.units
-        for address in reach.not_its_own(world.connections[member.host], member.config) if on_host else ():
+        for address in name_resolution.not_its_own(world.connections[member.host], member.config) if on_host else ():
             yield (
                 f"{member.host} no longer has the address {address}, at which {member.name} listens (give it back; or change "
                 f"etcd's configuration, and type requorum recover)"
@@ -360,7 +376,7 @@ def _lost_addresses(world: World, survey: Survey, names: Sequence[str]) -> Itera
 
 def _report(journal: Journal, notes: Sequence[str]) -> Startup:
     plan, said = journal.plan, power.outcomes(journal)
-    back, nodes = prove_return.STEP.of(journal) or prove_return.Back(), uncordon.STEP.of(journal) or power.Outcome()
+    back, nodes = verify_startup.STEP.of(journal) or verify_startup.Back(), uncordon.STEP.of(journal) or power.Outcome()
     report = Startup(
         run=plan.run,
         cluster=plan.cluster,

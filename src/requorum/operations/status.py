@@ -7,22 +7,24 @@ from collections.abc import Collection, Iterator, Sequence
 from dataclasses import dataclass, field
 
 from requorum import shellwords
-from requorum.deployments.runnames import held_by
+from requorum.deployments.run_names import held_by
 from requorum.deployments.values import BY_HAND
 from requorum.errors import RequorumError, UsageError
-from requorum.hosts import setaside
-from requorum.hosts.everywhere import at_once
+from requorum.evidence.model import HostEvidence, Unknown
+from requorum.hosts.parallel import at_once
+from requorum.hosts.system import cleanup
 from requorum.operations import survey as surveys
 from requorum.operations.blockers import Blockers, age
 from requorum.operations.hosts import World
 from requorum.reports.runs import PartLeft
 from requorum.reports.status import Item, ItemKind, Status
-from requorum.run import hook_journal, order, traces
-from requorum.run import journal as journals
-from requorum.run.journal import Journal
-from requorum.run.traces import Entry
-from requorum.survey.evidence import HostEvidence, Unknown
-from requorum.verdict import rolled_back
+from requorum.run.history import run_order
+from requorum.run.hooks import journal as hooks_journal
+from requorum.run.state import journal as journals
+from requorum.run.state import traces
+from requorum.run.state.journal import Journal
+from requorum.run.state.traces import Entry
+from requorum.verdict.explain import rolled_back
 
 _TREES = {
     "old": "data from before the run",
@@ -99,11 +101,11 @@ def _hooks(blockers: Blockers, runs: Collection[str]) -> Iterator[Item]:
     for run in runs if declared else ():
         with contextlib.suppress(UsageError):  # not a run of this machine
             journal = journals.load(run)
-            if hook_journal.due(journal) and blockers.standing(run).state == journals.FINISHED:
+            if hooks_journal.due(journal) and blockers.standing(run).state == journals.FINISHED:
                 ended_here[run] = journal
-    for plan in order.newest_first([journal.plan for journal in ended_here.values()])[:1]:
+    for plan in run_order.newest_first([journal.plan for journal in ended_here.values()])[:1]:
         journal = ended_here[plan.run]
-        left = [name for name in declared if name in hook_journal.left(journal)]
+        left = [name for name in declared if name in hooks_journal.left(journal)]
         if left and not journal.successor and not blockers.standing(plan.run).forgotten:
             yield Item(
                 kind="hook",
@@ -180,7 +182,7 @@ def _classify(entry: Entry) -> tuple[ItemKind, str]:
     tree = entry.path.name.removesuffix("-wal")
     if traces.ORIGINAL in entry.path.name:
         return "set-aside", "etcd's configuration from before the run"
-    if tree in setaside.TREES:
+    if tree in cleanup.TREES:
         return "set-aside", _TREES.get(tree, tree)
     if entry.path.suffix == ".db":
         return "snapshot", f"snapshot {entry.path.name}"

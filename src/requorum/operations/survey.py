@@ -9,13 +9,14 @@ import anyio
 
 from requorum.errors import Unreachable
 from requorum.etcd.binaries import Binaries
-from requorum.hosts import openssh
+from requorum.evidence import codec
+from requorum.evidence.model import OffHost, Survey
+from requorum.hosts.ssh import client
 from requorum.operations import hosts
 from requorum.operations.hosts import World
 from requorum.procedures import names
 from requorum.reports.survey import SurveyAndVerdict
-from requorum.survey import codec, gather
-from requorum.survey.evidence import OffHost, Survey
+from requorum.survey import gather
 from requorum.verdict.decide import decide
 
 
@@ -57,7 +58,7 @@ def survey_hosts(
         address = next(host.address for host in world.inventory.hosts if host.name == silent[0].name)
         raise Unreachable(
             f"no host can be reached: {'; '.join(host.unreachable for host in silent)}",
-            hint=openssh.hint_of(address, silent[0].unreachable),
+            hint=client.hint_of(address, silent[0].unreachable),
         )
     return without_powered_off(world, survey, powered_off)
 

@@ -14,12 +14,13 @@ from requorum.operations.hosts import Where
 from requorum.operations.operator import Operator
 from requorum.reasons import Reason, add_warnings
 from requorum.reports.runs import Recovery
-from requorum.run import holdings, newer, order, wayout, writes
-from requorum.run import journal as journals
-from requorum.run.context import Context
-from requorum.run.holdings import Holding, Location
-from requorum.verdict.words import who_leads
-from requorum.workbench import bench
+from requorum.run.engine import hints, newer_data
+from requorum.run.history import data_extent, run_order, writes
+from requorum.run.history.data_extent import Holding, Location
+from requorum.run.state import journal as journals
+from requorum.run.support.context import Context
+from requorum.verdict.explain.text import who_leads
+from requorum.workbench import build
 
 UNCHANGED = "nothing was changed"
 
@@ -36,7 +37,7 @@ def undo_rollback(
     with recover.opened(run, at, powered_off) as journal:
         recover.gate_recovery(journal)
         if journal.state not in (journals.ROLLED_BACK, journals.ROLLING_BACK):
-            raise UsageError(f"run {run} was not rolled back, so there is nothing to undo", hint=wayout.hint(journal))
+            raise UsageError(f"run {run} was not rolled back, so there is nothing to undo", hint=hints.hint(journal))
         context = run_hosts.context_of(journal, at)
         aside = _set_aside(context)
         best = max((held for held in aside if held.db), key=_completeness)
@@ -53,9 +54,11 @@ def undo_rollback(
 
 def _set_aside(context: Context) -> list[Holding]:
     """Return the members' set-aside data; at least one has a sound db."""
-    run, members = context.plan.run, holdings.reachable(context)
+    run, members = context.plan.run, data_extent.reachable(context)
     aside = (
-        holdings.kept(context, holdings.ROLLED_BACK, members, verify=True) if writes.may_have_served(context) else []
+        data_extent.kept(context, data_extent.ROLLED_BACK, members, verify=True)
+        if writes.may_have_served(context)
+        else []
     )
     if not any(held.db for held in aside):
         silent = "".join(f"; {host} was not read: {why}" for host, why in context.journal.absent.items())
@@ -97,8 +100,8 @@ def _gap(context: Context, best: Holding, aside: Sequence[Holding]) -> str:
 
 
 def _gate_cluster(context: Context, best: Holding, again: Sequence[str]) -> None:
-    run, current = context.plan.run, holdings.current(context)
-    if by := newer.brought_back_by(run, best.revision, current, order.later_runs(context.journal)):
+    run, current = context.plan.run, data_extent.current(context)
+    if by := newer_data.brought_back_by(run, best.revision, current, run_order.later_runs(context.journal)):
         raise Refused(
             f"run {by} has already brought back the data that the rollback of run {run} set aside",
             code="run-superseded",
@@ -122,13 +125,13 @@ def _snapshot(context: Context, best: Holding, at: Where) -> Location:
     if tail is None or best.log is None or tail.to_index == tail.from_index:
         return db
     at.tell(f"replaying entries {tail.from_index + 1} to {tail.to_index} of the set-aside WAL on {member.host}")
-    part = bench.Part(wal_dir=best.log.wal_dir, first=tail.from_index + 1, last=tail.to_index)
-    recipe = bench.Recipe(
+    part = build.Part(wal_dir=best.log.wal_dir, first=tail.from_index + 1, last=tail.to_index)
+    recipe = build.Recipe(
         db=db.path, parts=(part,), revision=tail.revision, exact=not tail.doubts, saved_snapshot=False
     )
     work = context.work(member)
     try:
-        context.host(member).call(bench.build, recipe, work / order.REPLAYED, work / "bench", context.tools(member))
+        context.host(member).call(build.build, recipe, work / run_order.REPLAYED, work / "bench", context.tools(member))
     except (RequorumError, OSError) as err:
         db_only = shellwords.requorum("recover", "--snapshot", str(db), "--source", f"snapshot {db.path}")
         raise RequorumError(
@@ -136,4 +139,4 @@ def _snapshot(context: Context, best: Holding, at: Where) -> Location:
             changed=UNCHANGED,
             hint=f"fix that and rerun this command; or, without the entries after {tail.from_index}: {db_only}",
         ) from err
-    return Location(host=member.host, path=str(work / order.REPLAYED))
+    return Location(host=member.host, path=str(work / run_order.REPLAYED))

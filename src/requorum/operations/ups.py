@@ -6,16 +6,17 @@ from pathlib import Path
 
 from requorum.deployments import envfile
 from requorum.errors import RequorumError
-from requorum.hosts import files, launchers, programs, units
+from requorum.hosts import launchers
 from requorum.hosts.connection import Connection, Here
-from requorum.hosts.everywhere import at_once
+from requorum.hosts.parallel import at_once
+from requorum.hosts.system import commands, files, systemd
 from requorum.inventory.inventory import neighbours
 from requorum.operations.hosts import World
 from requorum.reports.survey import SurveyAndVerdict
-from requorum.verdict.values import Finding, Level
+from requorum.verdict.model import Finding, Level
 
 SETTINGS = Path("/etc/default/requorum")
-SEARCH_PATH = f"{programs.PATH}:/opt/bin:/root/.local/bin:/root/bin"
+SEARCH_PATH = f"{commands.PATH}:/opt/bin:/root/.local/bin:/root/bin"
 """The PATH of the hook and of the startup unit."""
 _UNITS = ("requorum-ups.path", "requorum-ups.service")
 _HOOK = Path("/usr/share/requorum/ups/requorum-ups")
@@ -73,7 +74,7 @@ def _handover_faults(host: Connection) -> Iterator[str]:
     """Under SELinux the daemon may not run ssh, so the hook depends on the units that run the shutdown for it."""
     if _read(host, _ENFORCE).strip() != "1":
         return
-    watcher, service = host.call(units.show, _UNITS)
+    watcher, service = host.call(systemd.show, _UNITS)
     if not (
         watcher.active == "active" and watcher.enabled == "enabled" and service.there and _exists(host, str(_HOOK))
     ):

@@ -6,9 +6,9 @@ from typing import TypeVar
 
 from requorum.abridge import abridged
 from requorum.errors import RequorumError, Unreachable
-from requorum.hosts import hostkeys
-from requorum.hosts.address import Address
 from requorum.hosts.connection import Connection
+from requorum.hosts.ssh import known_hosts
+from requorum.hosts.ssh.address import Address
 from requorum.hosts.sweep import sweep
 from requorum.operations.hosts import WAIT_STEP, Where
 
@@ -18,7 +18,7 @@ R = TypeVar("R")
 def ask(addresses: Mapping[str, Address], job: Callable[[Connection], R], at: Where) -> dict[str, R | Exception]:
     """Return the result or error of a read-only job on each host. Asks about new host keys, and honors ``at.wait``."""
     if at.accept is not None:
-        hostkeys.record(addresses, at.accept)
+        known_hosts.record(addresses, at.accept)
     password, deadline = at.password(), time.monotonic() + at.wait
     results = sweep(addresses, job, password)
     announced = False

@@ -1,8 +1,8 @@
 """Tell a procedure why a member's disk must not be set aside while the cluster is running."""
 
-from requorum.survey.evidence import MemberEvidence, Survey
-from requorum.verdict.stopped_disk import ahead_of_live
-from requorum.verdict.witnesses import runs_now
+from requorum.evidence.model import MemberEvidence, Survey
+from requorum.verdict.checks.stopped_disk import ahead_of_live
+from requorum.verdict.cluster.wal_checks import runs_now
 
 
 def why(survey: Survey, member: MemberEvidence) -> str:

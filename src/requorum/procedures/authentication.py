@@ -2,9 +2,9 @@
 
 from dataclasses import dataclass
 
+from requorum.evidence.model import DbEvidence, LiveEvidence, LogEvidence, Survey
 from requorum.reasons import Reason
-from requorum.survey.evidence import DbEvidence, LiveEvidence, LogEvidence, Survey
-from requorum.verdict.values import Source
+from requorum.verdict.model import Source
 
 RESTART_CLIENTS = Reason(
     code="restart-clients",

@@ -3,16 +3,18 @@
 from collections.abc import Sequence
 
 from requorum.errors import NoSource, Refused, Unreachable, UsageError
+from requorum.evidence.codes import HOLDS_NOTHING
+from requorum.evidence.model import LiveEvidence, MemberEvidence, Survey, Unknown
 from requorum.procedures import ahead, names
 from requorum.reasons import Reason
 from requorum.shellwords import operand, quote
-from requorum.survey.codes import HOLDS_NOTHING
-from requorum.survey.evidence import LiveEvidence, MemberEvidence, Survey, Unknown
-from requorum.verdict import around, clocks, hazards, rolled_back, values
-from requorum.verdict.findings import certificate_findings, not_seen
-from requorum.verdict.values import Source, Verdict
-from requorum.verdict.witnesses import majority
-from requorum.verdict.words import loss_text, who_leads
+from requorum.verdict import model
+from requorum.verdict.checks import clocks, leftovers, settings
+from requorum.verdict.checks.members import certificate_findings, not_seen
+from requorum.verdict.cluster.wal_checks import majority
+from requorum.verdict.explain import rolled_back
+from requorum.verdict.explain.text import loss_text, who_leads
+from requorum.verdict.model import Source, Verdict
 
 
 class NothingToRecover(Refused):
@@ -33,14 +35,14 @@ def pass_all(
     if source_id and verdict.rebuild_refusal:
         raise Refused(verdict.rebuild_refusal, code=verdict.rebuild_refusal_code, hint=verdict.rebuild_hint)
     _gate_living(survey, verdict)
-    if verdict.kind == values.UNDECIDED and not source_id:
+    if verdict.kind == model.UNDECIDED and not source_id:
         raise Refused(
             verdict.summary,
             code="undecided",
             hint="; else ".join(filter(None, (_read_first(survey), how_to_decide(verdict)))),
         )
-    why, hint = around.v2_refusal(survey)
-    if why and verdict.kind == values.REBUILD and not source_id:
+    why, hint = leftovers.v2_refusal(survey)
+    if why and verdict.kind == model.REBUILD and not source_id:
         raise Refused(why, code="v2-keys", hint=hint)
     if not survey.members:
         raise UsageError("no member is named: there is nobody to recover", hint="name the members in the inventory")
@@ -101,7 +103,7 @@ def _gate_living(survey: Survey, verdict: Verdict) -> None:
             hint=f"you decide which side is right: nothing is replaced or restored before that; {fence_first(verdict)}: "
             f"every disk is read in full then",
         )
-    if verdict.kind in (values.HEALTHY, values.REPLACE_MEMBERS):
+    if verdict.kind in (model.HEALTHY, model.REPLACE_MEMBERS):
         raise NothingToRecover(f"nothing to recover: {verdict.summary}", hint=_instead(survey, verdict))
     if alive:
         raise Refused(
@@ -114,7 +116,7 @@ def _gate_living(survey: Survey, verdict: Verdict) -> None:
 def _instead(survey: Survey, verdict: Verdict) -> str:
     """What to type instead of a recovery, while quorum holds."""
     words = f"a restore would throw away what the live members hold: {fence_first(verdict)}"
-    if verdict.kind != values.REPLACE_MEMBERS:
+    if verdict.kind != model.REPLACE_MEMBERS:
         return words
     ill = [
         member
@@ -198,7 +200,7 @@ def _gate_configured(survey: Survey, without: Sequence[str]) -> None:
                 code="layout-obstacle",
                 hint=f"{member.place.remedy}{on if enough else ''}",
             )
-        if own := [name for name in member.unresolved if name in hazards.reached_at(survey)]:
+        if own := [name for name in member.unresolved if name in settings.reached_at(survey)]:
             raise Refused(
                 f"{member.host}: {', '.join(own)} does not resolve there: the members could not find each other",
                 code="unresolved-name",
@@ -294,7 +296,7 @@ def unread_parts(survey: Survey) -> tuple[str, ...]:
 def chosen_against(verdict: Verdict, source: Source) -> tuple[Reason, ...]:
     """What it means that the operator named a source: warnings, where it is not what the disks would have chosen."""
     out = []
-    if verdict.kind == values.UNDECIDED:
+    if verdict.kind == model.UNDECIDED:
         out.append(
             Reason(
                 code="source-chosen-undecided",
@@ -304,7 +306,7 @@ def chosen_against(verdict: Verdict, source: Source) -> tuple[Reason, ...]:
             )
         )
     best = verdict.sources[0]
-    if verdict.kind == values.START_AS_IS and verdict.start is not None:
+    if verdict.kind == model.START_AS_IS and verdict.start is not None:
         out.append(
             Reason(
                 code="source-chosen-over-start",

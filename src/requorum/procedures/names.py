@@ -11,10 +11,10 @@ from urllib.parse import urlsplit
 
 from requorum.error_codes import ErrorCode
 from requorum.errors import UsageError
-from requorum.procedures.values import Plan, PlanMember
-from requorum.survey.evidence import DbEvidence, LiveEvidence, LogEvidence, MemberConfig, MemberEvidence, Peer, Survey
-from requorum.verdict.identity import member_id
-from requorum.verdict.membership import electorates
+from requorum.evidence.model import DbEvidence, LiveEvidence, LogEvidence, MemberConfig, MemberEvidence, Peer, Survey
+from requorum.procedures.model import Plan, PlanMember
+from requorum.verdict.cluster.identity import member_id
+from requorum.verdict.cluster.view import electorates
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -2,8 +2,8 @@
 
 from collections.abc import Sequence
 
-from requorum.procedures.values import Plan, PlanMember
-from requorum.verdict.brief import duration
+from requorum.procedures.model import Plan, PlanMember
+from requorum.verdict.explain.summary import duration
 
 FIXED_SECONDS, POD_SECONDS, BYTES_A_SECOND = 15, 30, 25e6
 """Rounded up from ``./dev bench lab``: what every recovery takes, what kubelet adds, and how fast it gets through the data."""

@@ -1,8 +1,8 @@
 """Which members join anew, in the run that starts the others as they are. Pure."""
 
-from requorum.survey.evidence import LogEvidence, MemberConfig, Place, Survey, Unknown
-from requorum.verdict.identity import recorded
-from requorum.verdict.values import StartAsIs
+from requorum.evidence.model import LogEvidence, MemberConfig, Place, Survey, Unknown
+from requorum.verdict.cluster.identity import recorded
+from requorum.verdict.model import StartAsIs
 
 
 def ids(survey: Survey, start: StartAsIs) -> dict[str, int]:

@@ -4,13 +4,8 @@ from collections.abc import Sequence
 from dataclasses import replace
 
 from requorum.errors import Refused, UsageError
-from requorum.procedures import ahead, gates, names
-from requorum.procedures.make import Outline, bring, new_plan, planned_member, with_images, with_phases
-from requorum.procedures.values import Plan, PlanMember
-from requorum.reasons import Reason, with_warnings
-from requorum.shellwords import quote
-from requorum.survey.compared import not_compared
-from requorum.survey.evidence import (
+from requorum.evidence.majority import not_compared
+from requorum.evidence.model import (
     LiveEvidence,
     LogEvidence,
     MemberConfig,
@@ -19,15 +14,20 @@ from requorum.survey.evidence import (
     Survey,
     Unknown,
 )
-from requorum.verdict import around, hazards
-from requorum.verdict.findings import KEEP_A_COPY
-from requorum.verdict.values import Verdict
-from requorum.verdict.witnesses import majority, runs_now
+from requorum.procedures import ahead, gates, names
+from requorum.procedures.model import Plan, PlanMember
+from requorum.procedures.recover import Outline, bring, new_plan, planned_member, with_images, with_phases
+from requorum.reasons import Reason, with_warnings
+from requorum.shellwords import quote
+from requorum.verdict.checks import leftovers, settings
+from requorum.verdict.checks.members import KEEP_A_COPY
+from requorum.verdict.cluster.wal_checks import majority, runs_now
+from requorum.verdict.model import Verdict
 
 _NEVER = "never restore a snapshot on one member of a cluster that lives"
 
 
-@around.half_done_first
+@leftovers.half_done_first
 def replace_plan(
     survey: Survey, verdict: Verdict, name: str, *, on: str = "", run: str, tools: str, powered_off: Sequence[str] = ()
 ) -> Plan:
@@ -71,7 +71,7 @@ def replace_plan(
     _gate_quorum(survey, listed, old, name)
     _gate_identity(listed, old, target, name)
     _gate(survey, listed, old, target, name, on, powered_off)
-    if refusal := hazards.coded_refusal(survey, [target]):
+    if refusal := settings.coded_refusal(survey, [target]):
         raise Refused(refusal.text, code=refusal.code, hint=refusal.hint)
     assert isinstance(target.config, MemberConfig)
     stay = [peer for peer in listed if peer is not old]

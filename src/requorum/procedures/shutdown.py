@@ -6,18 +6,19 @@ from dataclasses import replace
 
 from requorum.abridge import abridged, abridged_warnings
 from requorum.errors import Refused
-from requorum.procedures import make
+from requorum.evidence.model import Certificate, LiveEvidence, LogEvidence, MemberEvidence, Place, Survey, Unknown
+from requorum.evidence.shutdown_record import PowerOff
+from requorum.procedures import recover
+from requorum.procedures.model import Plan, PlanHost, PlanMember, Power
 from requorum.procedures.replace import serves, would_not_restart
-from requorum.procedures.values import Plan, PlanHost, PlanMember, Power
 from requorum.reasons import Reason, add_warnings, texts, with_warnings
 from requorum.shellwords import operand, quote
-from requorum.survey.evidence import Certificate, LiveEvidence, LogEvidence, MemberEvidence, Place, Survey, Unknown
-from requorum.survey.poweroff_values import PowerOff
-from requorum.verdict import poweroff, values
-from requorum.verdict.findings import EXPIRES_SOON_DAYS
-from requorum.verdict.identity import identities
-from requorum.verdict.values import Verdict
-from requorum.verdict.witnesses import runs_now
+from requorum.verdict import model
+from requorum.verdict.checks.members import EXPIRES_SOON_DAYS
+from requorum.verdict.cluster import shutdown_record
+from requorum.verdict.cluster.identity import identities
+from requorum.verdict.cluster.wal_checks import runs_now
+from requorum.verdict.model import Verdict
 
 CONTROLLERS = ("kube-controller-manager", "kube-scheduler")
 API_SERVERS = ("kube-apiserver",)
@@ -34,7 +35,7 @@ def understood(member: MemberEvidence) -> bool:
 
 def objections(survey: Survey, verdict: Verdict, powered_off: Collection[str]) -> Iterator[Reason]:
     """Why a shutdown could not promise that the cluster comes back as it is."""
-    if verdict.kind != values.HEALTHY:
+    if verdict.kind != model.HEALTHY:
         yield Reason(code="cluster-unhealthy", text=f"the cluster is not healthy: {verdict.summary}")
     for host in survey.hosts:
         if why := host.unreachable or host.fault:
@@ -184,11 +185,11 @@ def under_way(survey: Survey) -> Iterator[Reason]:
 
 def is_down(survey: Survey, power: Power) -> bool:
     """Whether a shutdown has done all that is asked for now, and nothing has run since."""
-    certificate = poweroff.in_force(survey.members)
+    certificate = shutdown_record.in_force(survey.members)
     if certificate is None or (power.hold and not certificate.held):
         return False
     for member in (one for one in survey.members if one.reachable):
-        then, now = certificate.disk(member.name), poweroff.disk_of(member)
+        then, now = certificate.disk(member.name), shutdown_record.disk_of(member)
         if runs_now(member) or not then or not now or (then.term, then.index) != (now.term, now.index):
             return False
     return not any(service.active == "active" for host in survey.hosts for service in host.services)
@@ -198,7 +199,7 @@ def base_plan(
     survey: Survey, verdict: Verdict, roles: Mapping[str, str], run: str, tools: str, ran: Collection[str]
 ) -> Plan:
     """What a shutdown and a startup have in common. ``ran``: the units that an earlier shutdown stopped, as ``HOST: UNIT``."""
-    plan = make.new_plan(survey, verdict, run, tools, (), ())
+    plan = recover.new_plan(survey, verdict, run, tools, (), ())
     # The first is the one that is asked.
     about = sorted(
         (member for member in survey.members if member.name in roles), key=lambda one: (not serves(one), _learns(one))
@@ -212,7 +213,7 @@ def base_plan(
         )
         for host in plan.hosts
     )
-    members = tuple(make.planned_member(member, roles[member.name], "", survey, tools, run) for member in about)
+    members = tuple(recover.planned_member(member, roles[member.name], "", survey, tools, run) for member in about)
     return with_warnings(replace(plan, members=members, hosts=hosts, snapshots=(), full=False), ())
 
 
@@ -250,7 +251,7 @@ def shutdown_plan(
             hint="requorum check says what helps; --powered-off HOST names a host that is off already; --force stops what can be "
             "stopped all the same, and it is then not certain that the cluster comes back by itself",
         )
-    last = poweroff.newest(survey.members)
+    last = shutdown_record.newest(survey.members)
     snapshot = any(map(serves, survey.members)) and all(map(has_room, survey.members))
     odd = {member.host for member in survey.members if member.reachable and not (understood(member) or member.absent)}
     odd |= {host.name for host in survey.hosts if host.fault}
@@ -266,24 +267,24 @@ def shutdown_plan(
         ),
         powered_off=verdict.unsurveyed,
     )
-    return make.with_phases(with_warnings(plan, against), SHUTDOWN)
+    return recover.with_phases(with_warnings(plan, against), SHUTDOWN)
 
 
 def _still_binding(survey: Survey) -> PowerOff | None:
     """The certificate that no startup has closed, without the disks of members that were replaced since, and serve."""
-    if (last := poweroff.in_force(survey.members)) is None:
+    if (last := shutdown_record.in_force(survey.members)) is None:
         return None
     ids = {
         one.name: one.live.member_id
         for one in survey.members
-        if isinstance(one.live, LiveEvidence) and one.live.leader and not poweroff.contradiction(one, last)
+        if isinstance(one.live, LiveEvidence) and one.live.leader and not shutdown_record.contradiction(one, last)
     }
     return replace(last, disks=tuple(disk for disk in last.disks if ids.get(disk.member) in (None, disk.member_id)))
 
 
 def doubts(survey: Survey, verdict: Verdict) -> Iterator[str]:
     """What keeps a certificate from saying that all logs end at one entry, and all dbs are sound."""
-    disks = [disk for member in survey.members if (disk := poweroff.disk_of(member))]
+    disks = [disk for member in survey.members if (disk := shutdown_record.disk_of(member))]
     if verdict.start is None:
         yield f"the disks are not proven to start as they are: {verdict.summary}"
     else:
@@ -299,7 +300,7 @@ def in_place_of(before: PowerOff | None, made: PowerOff, survey: Survey) -> Powe
     still holds."""
     if before is None:
         return made
-    changed = {one.name: why for one in survey.members if (why := poweroff.contradiction(one, before))}
+    changed = {one.name: why for one in survey.members if (why := shutdown_record.contradiction(one, before))}
     kept = [disk for disk in before.disks if disk.member in changed or not made.disk(disk.member)]
     hashed = made if made.hash else before
     return replace(
@@ -354,7 +355,7 @@ def _held(plan: Plan) -> tuple[PlanHost, ...]:
     return tuple(host for host in plan.hosts if plan.power.hold and (host.services or host.pods))
 
 
-SHUTDOWN: make.Outline = [
+SHUTDOWN: recover.Outline = [
     ("lock every member", "lock", members),
     (
         "save a snapshot, verify it, and put it on every etcd host",

@@ -4,18 +4,20 @@ from collections.abc import Collection, Iterator
 from dataclasses import dataclass, replace
 from typing import Literal
 
-from requorum.procedures import ahead, gates, make, shutdown
-from requorum.procedures.values import Plan, PlanHost, PlanMember, Power
+from requorum.evidence.model import BY_HAND, LiveEvidence, LogEvidence, MemberEvidence, Survey, Unknown, is_power_run
+from requorum.procedures import ahead, gates, recover, shutdown
+from requorum.procedures.model import Plan, PlanHost, PlanMember, Power
 from requorum.reasons import Reason, with_warnings
 from requorum.shellwords import operand
-from requorum.survey.evidence import BY_HAND, LiveEvidence, LogEvidence, MemberEvidence, Survey, Unknown, is_power_run
-from requorum.verdict import hazards, poweroff, values, versions
-from requorum.verdict.brief import duration
-from requorum.verdict.findings import certificate_faults
-from requorum.verdict.identity import identities
-from requorum.verdict.startasis import why_not
-from requorum.verdict.values import Verdict
-from requorum.verdict.witnesses import majority, runs_now
+from requorum.verdict import model
+from requorum.verdict.checks import settings, versions
+from requorum.verdict.checks.members import certificate_faults
+from requorum.verdict.cluster import shutdown_record
+from requorum.verdict.cluster.identity import identities
+from requorum.verdict.cluster.wal_checks import majority, runs_now
+from requorum.verdict.explain.summary import duration
+from requorum.verdict.model import Verdict
+from requorum.verdict.recovery.start_as_is import why_not
 
 CLOCK_SECONDS = 300.0
 """A clock that is further off is wrong, not merely unsynchronised: kubeadm and cfssl backdate certificates by as much."""
@@ -35,11 +37,13 @@ class Decision:
 def decide(survey: Survey, verdict: Verdict, *, interrupted: bool, forced: bool) -> Decision:
     """``interrupted``: a shutdown or a startup has not come to its end, so it was no disaster that stopped the members.
     ``forced``: the operator says so, and the survey was stripped of its certificate."""
-    certificate, living = poweroff.in_force(survey.members), gates.living(survey)
+    certificate, living = shutdown_record.in_force(survey.members), gates.living(survey)
     changed = {
-        one.name: why for one in survey.members if certificate and (why := poweroff.contradiction(one, certificate))
+        one.name: why
+        for one in survey.members
+        if certificate and (why := shutdown_record.contradiction(one, certificate))
     }
-    if verdict.kind in (values.HEALTHY, values.REPLACE_MEMBERS) and not changed.keys() & living:
+    if verdict.kind in (model.HEALTHY, model.REPLACE_MEMBERS) and not changed.keys() & living:
         down = {
             one.name: changed.get(one.name) or _unfit(survey, one) for one in survey.members if one.name not in living
         }
@@ -51,16 +55,21 @@ def decide(survey: Survey, verdict: Verdict, *, interrupted: bool, forced: bool)
         )
     if certificate and changed:
         told = "; ".join(f"{name}: {why}" for name, why in changed.items())
-        return Decision(way="refuse", why=f"not as the shutdown of {poweroff.when(certificate)} left it: {told}")
+        return Decision(way="refuse", why=f"not as the shutdown of {shutdown_record.when(certificate)} left it: {told}")
     if by_hand := [member.name for member in survey.members if _fenced(member).startswith(BY_HAND)]:
         return Decision(way="refuse", why=f"somebody has fenced {', '.join(by_hand)}: requorum fence --lift ends that")
     everybody = tuple(member.name for member in survey.members)
     plain = not living and not identities(survey).moved and not any(map(_fenced, survey.members))
-    as_is = verdict.kind == values.START_AS_IS and verdict.start is not None and not verdict.refusal
+    as_is = verdict.kind == model.START_AS_IS and verdict.start is not None and not verdict.refusal
     whole = as_is and verdict.start is not None and not verdict.start.left_behind
-    if plain and whole and certificate and all(poweroff.unchanged(member, certificate) for member in survey.members):
+    if (
+        plain
+        and whole
+        and certificate
+        and all(shutdown_record.unchanged(member, certificate) for member in survey.members)
+    ):
         which = f"the disks of {', '.join(everybody)} are" if verdict.unsurveyed else "every disk is"
-        why = f"{which} as the shutdown of {poweroff.when(certificate)} left {'them' if verdict.unsurveyed else 'it'}"
+        why = f"{which} as the shutdown of {shutdown_record.when(certificate)} left {'them' if verdict.unsurveyed else 'it'}"
         return Decision(way="start", why=why, start=everybody)
     if plain and whole and (interrupted or forced):
         return Decision(way="start", why="the disks can start as they are", start=everybody)
@@ -102,11 +111,13 @@ def _unfit(survey: Survey, member: MemberEvidence) -> str:
     if listed and isinstance(log, LogEvidence) and (log.cluster_id, log.member_id, member.name) not in listed:
         return "the cluster does not know its disk under this name"
     # A startup without this member has closed the certificate; what its disk had then, it must still have.
-    last = poweroff.newest(survey.members)
+    last = shutdown_record.newest(survey.members)
     then = last.disk(member.name) if last else None
     same = then is not None and isinstance(log, LogEvidence) and then.member_id == log.member_id
     return (
-        ahead.why(survey, member) or why_not(member) or (poweroff.contradiction(member, last) if last and same else "")
+        ahead.why(survey, member)
+        or why_not(member)
+        or (shutdown_record.contradiction(member, last) if last and same else "")
     )
 
 
@@ -138,7 +149,7 @@ def wrong_clocks(survey: Survey) -> dict[str, str]:
         for host in survey.hosts
         if abs(host.clock_ahead) > CLOCK_SECONDS
     }
-    certificate = poweroff.in_force(survey.members)
+    certificate = shutdown_record.in_force(survey.members)
     for member in survey.members:
         then = certificate and certificate.disk(member.name)
         if then and member.clock and (back := then.clock - member.clock) > CLOCK_SECONDS:
@@ -150,7 +161,7 @@ def obstacles(survey: Survey, names: Collection[str]) -> Iterator[str]:
     """What would keep these members from serving, or do harm at their start, other than their disks."""
     members = [member for member in survey.members if member.name in names]
     for why, hint in (
-        (hazards.refusal(survey, members), versions.refusal(survey, members, as_is=True)) if members else ()
+        (settings.refusal(survey, members), versions.refusal(survey, members, as_is=True)) if members else ()
     ):
         if why:
             yield f"{why} ({hint})"
@@ -160,7 +171,7 @@ def obstacles(survey: Survey, names: Collection[str]) -> Iterator[str]:
         if not shutdown.understood(member):
             yield f"how {member.name} runs is not understood"
         yield from (f"{member.host}: {text}" for level, text in certificate_faults(member) if level == "danger")
-        if lost := [name for name in member.unresolved if name in hazards.reached_at(survey)]:
+        if lost := [name for name in member.unresolved if name in settings.reached_at(survey)]:
             yield f"{member.host}: {', '.join(lost)} does not resolve there"
 
 
@@ -168,7 +179,7 @@ def startup_plan(
     survey: Survey, verdict: Verdict, decision: Decision, power: Power, *, run: str, tools: str, ran: Collection[str]
 ) -> Plan:
     """The plan for a decision to start. Nothing is done on the host of a member that is left: its kubelet might start it."""
-    certificate, left = poweroff.in_force(survey.members), dict(decision.left)
+    certificate, left = shutdown_record.in_force(survey.members), dict(decision.left)
     known = {member.name for member in survey.members if shutdown.understood(member)}
     roles = dict.fromkeys(known.intersection(gates.living(survey)), "keep") | dict.fromkeys(decision.start, "start")
     plan = shutdown.base_plan(survey, verdict, roles, run, tools, ran)
@@ -196,10 +207,10 @@ def startup_plan(
                 )
                 for name, why in left.items()
             ),
-            *(Reason(code="shutdown-record-ignored", text=text) for text in poweroff.odd_copies(survey)),
+            *(Reason(code="shutdown-record-ignored", text=text) for text in shutdown_record.odd_copies(survey)),
         ),
     )
-    return make.with_phases(plan, STARTUP)
+    return recover.with_phases(plan, STARTUP)
 
 
 def _stacked(plan: Plan) -> tuple[PlanHost, ...]:
@@ -220,14 +231,14 @@ def _rest(plan: Plan) -> tuple[PlanMember, ...]:
 
 
 def _without_tools(plan: Plan) -> tuple[PlanMember, ...]:
-    return tuple(member for member in make.bring(plan) if not member.deployment.image)
+    return tuple(member for member in recover.bring(plan) if not member.deployment.image)
 
 
 def _hosts(plan: Plan) -> tuple[PlanHost, ...]:
     return tuple(host for host in plan.hosts if (host.services or host.pods) and not plan.power.etcd_only)
 
 
-STARTUP: make.Outline = [
+STARTUP: recover.Outline = [
     ("lock every member", "lock", shutdown.members),
     ("pin the pods' images, so that kubelet does not delete them", "pin images", _stacked),
     ("keep the control plane back until etcd is proven", "stop services", _stacked),

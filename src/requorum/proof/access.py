@@ -11,15 +11,15 @@ from requorum.deployments.config import MemberConfig
 from requorum.errors import Refused, RequorumError, Unreachable
 from requorum.etcdfiles.faults import EtcdFileError
 from requorum.etcdfiles.mvcc import users
-from requorum.hosts import files, net, programs
+from requorum.evidence.model import Survey
 from requorum.hosts.connection import Connection, Connections, Here
 from requorum.hosts.credentials import Credentials
+from requorum.hosts.system import commands, files, net
 from requorum.procedures.authentication import UserStore, user_store
-from requorum.procedures.values import Plan
+from requorum.procedures.model import Plan
 from requorum.reasons import Reason, add_warnings
-from requorum.survey.endpoint import CREDENTIALS_HINT, Denied, Endpoint
-from requorum.survey.evidence import Survey
-from requorum.verdict.values import Source
+from requorum.survey.member.endpoint import CREDENTIALS_HINT, Denied, Endpoint
+from requorum.verdict.model import Source
 
 MAX_BCRYPT_COST = 16
 """A host supplies the hash, and each step doubles the work. etcd's default is 10."""
@@ -42,7 +42,7 @@ def require_root(members: Iterable[Endpoint]) -> None:
                 member.text(["role", "list"])  # cheap, and needs the root role in every version
         except Denied as err:
             raise Refused(err.message, code=err.code, changed="nothing was changed", hint=err.hint) from err
-        except (programs.ProgramError, Unreachable):
+        except (commands.ProgramError, Unreachable):
             continue
 
 

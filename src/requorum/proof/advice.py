@@ -6,16 +6,17 @@ acknowledged, or where those that serve are not what they seem.
 
 from requorum import shellwords
 from requorum.errors import RequorumError
+from requorum.evidence.model import LiveEvidence, LogEvidence, MemberEvidence, Survey
 from requorum.procedures import ahead, gates
 from requorum.procedures.replace import replace_plan
-from requorum.survey.evidence import LiveEvidence, LogEvidence, MemberEvidence, Survey
-from requorum.verdict import poweroff, values
+from requorum.verdict import model
+from requorum.verdict.checks.members import not_seen
+from requorum.verdict.cluster import shutdown_record
+from requorum.verdict.cluster.wal_checks import majority
 from requorum.verdict.codes import FindingCode
-from requorum.verdict.findings import not_seen
-from requorum.verdict.startasis import why_not
-from requorum.verdict.values import Finding, Verdict
-from requorum.verdict.witnesses import majority
-from requorum.verdict.words import who_leads
+from requorum.verdict.explain.text import who_leads
+from requorum.verdict.model import Finding, Verdict
+from requorum.verdict.recovery.start_as_is import why_not
 
 
 def about_quorum(survey: Survey, verdict: Verdict, fault: str) -> tuple[Finding, ...]:
@@ -24,7 +25,7 @@ def about_quorum(survey: Survey, verdict: Verdict, fault: str) -> tuple[Finding,
     serving = [member for member in survey.members if isinstance(member.live, LiveEvidence) and member.live.leader]
     missing = [member for member in survey.members if member not in serving]
     out: list[Finding] = []
-    if verdict.kind == values.REPLACE_MEMBERS:
+    if verdict.kind == model.REPLACE_MEMBERS:
         out.append(
             Finding(
                 code="member-not-serving",
@@ -34,10 +35,10 @@ def about_quorum(survey: Survey, verdict: Verdict, fault: str) -> tuple[Finding,
                 + ("" if fault else _replacing(survey, verdict, missing)),
             )
         )
-    elif verdict.kind == values.START_AS_IS and not serving and (last := poweroff.in_force(survey.members)):
-        text = f"no member serves, and no startup has followed the shutdown of {poweroff.when(last)}: requorum startup"
+    elif verdict.kind == model.START_AS_IS and not serving and (last := shutdown_record.in_force(survey.members)):
+        text = f"no member serves, and no startup has followed the shutdown of {shutdown_record.when(last)}: requorum startup"
         out.append(Finding(code="shut-down", level="danger", subject="cluster", text=text))
-    elif verdict.kind != values.HEALTHY:
+    elif verdict.kind != model.HEALTHY:
         lives = f" ({who_leads([member.name for member in serving])})" if serving else ""
         lost = "" if serving and verdict.rule != "F" else "quorum is lost: "
         code: FindingCode = "quorum-lost" if lost else "quorum-in-doubt"
@@ -63,7 +64,7 @@ def to_replace(survey: Survey, verdict: Verdict) -> list[str]:
     """The members that cannot start on their disks while quorum holds, and hold nothing that the others lack."""
     return [
         member.name
-        for member in (survey.members if verdict.kind == values.REPLACE_MEMBERS else ())
+        for member in (survey.members if verdict.kind == model.REPLACE_MEMBERS else ())
         if why_not(member)
         and not (isinstance(member.live, LiveEvidence) and member.live.leader)
         and not (not_seen(survey, member) or ahead.why(survey, member) or of_another_cluster(survey, member))
@@ -76,7 +77,7 @@ def way_back(survey: Survey, verdict: Verdict, name: str, tools: str = "") -> tu
     ``tools`` is the folder with etcd's programs that the operator named, if any.
     """
     if not gates.living(survey):
-        recoverable = verdict.kind in (values.START_AS_IS, values.REBUILD)
+        recoverable = verdict.kind in (model.START_AS_IS, model.REBUILD)
         return ("recover",) if recoverable else ("survey", "--verify")
     try:
         replace_plan(survey, verdict, name, run="trial", tools=tools)

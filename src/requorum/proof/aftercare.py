@@ -4,11 +4,11 @@ import base64
 from functools import partial
 from typing import Any
 
-from requorum.hosts import programs
-from requorum.hosts.everywhere import at_once
+from requorum.hosts.parallel import at_once
+from requorum.hosts.system import commands
 from requorum.kubernetes.aftercare import MASTERS, REGISTRY, WEBHOOKS, master_note, webhook_notes
 from requorum.proof.prove import Asked
-from requorum.survey.endpoint import Denied
+from requorum.survey.member.endpoint import Denied
 
 
 def look(member: Asked) -> tuple[str, ...]:
@@ -16,7 +16,7 @@ def look(member: Asked) -> tuple[str, ...]:
     try:
         masters, *hooks = at_once(partial(_get, member), [MASTERS, *(f"{REGISTRY}{kind}/" for kind in WEBHOOKS)])
         leases = _leases(member) if masters else set()
-    except (programs.ProgramError, Denied, KeyError, TypeError, ValueError) as err:
+    except (commands.ProgramError, Denied, KeyError, TypeError, ValueError) as err:
         return (f"not checked for Kubernetes webhooks and stale API server leases: {err}",)
     notes = [note for some in hooks for key, kv in some for note in webhook_notes(key, _value(kv))]
     notes += [master_note(key, member.flags) for key, kv in masters if int(kv.get("lease", 0)) not in leases]

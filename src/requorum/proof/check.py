@@ -5,15 +5,15 @@ from dataclasses import dataclass, replace
 from typing import Literal
 
 from requorum.etcd import versions
+from requorum.evidence.model import Binaries, LiveEvidence, MemberConfig, MemberEvidence, Place, Survey, Unknown
 from requorum.inventory.inventory import Accepted
 from requorum.procedures import shutdown
-from requorum.proof import advice, renewal, standing
+from requorum.proof import advice, health, renewal
 from requorum.proof.prove import Proof, Row
 from requorum.reasons import reasons_of
-from requorum.survey.evidence import Binaries, LiveEvidence, MemberConfig, MemberEvidence, Place, Survey, Unknown
+from requorum.verdict.checks.members import certificate_findings
 from requorum.verdict.codes import FindingCode
-from requorum.verdict.findings import certificate_findings
-from requorum.verdict.values import Finding, Level, Verdict
+from requorum.verdict.model import Finding, Level, Verdict
 from requorum.warning_codes import WarningCode
 
 State = Literal["ok", "warning", "critical"]
@@ -73,7 +73,7 @@ def judge(
     ]
     first = [Finding(code=code, level=how, subject="cluster", text=text) for code, how, text in wrong if text]
     findings = [*first, *advice.about_quorum(survey, verdict, fault if level == "danger" else ""), *findings]
-    findings += standing.not_serving(survey, proof)
+    findings += health.not_serving(survey, proof)
     for warning in reasons_of(proof) if proof else ():
         if (
             warning.code == "member-not-serving"
@@ -100,7 +100,7 @@ def judge(
                 name="initial-cluster-state",
             )
         )
-    findings, silenced = without_accepted([*findings, *more, *standing.findings(survey, verdict)], accepted)
+    findings, silenced = without_accepted([*findings, *more, *health.findings(survey, verdict)], accepted)
     state = state_of(findings)
     worst = next(
         (finding for finding in findings if finding.level == ("danger" if state == "critical" else "warning")), None

@@ -4,13 +4,14 @@ import time
 from collections.abc import Sequence
 
 from requorum.errors import RequorumError
-from requorum.hosts.everywhere import at_once
-from requorum.proof import gathered, prove
+from requorum.evidence.model import DbEvidence, LiveEvidence, Unknown
+from requorum.hosts.parallel import at_once
+from requorum.proof import prove, same_cluster
 from requorum.proof.prove import Proof, Row
 from requorum.reasons import Reason, add_warnings
-from requorum.survey import gather, health
-from requorum.survey.endpoint import Denied, Endpoint
-from requorum.survey.evidence import DbEvidence, LiveEvidence, Unknown
+from requorum.survey import gather
+from requorum.survey.member import health
+from requorum.survey.member.endpoint import Denied, Endpoint
 
 _State = tuple[LiveEvidence, DbEvidence | None]
 
@@ -18,7 +19,7 @@ _State = tuple[LiveEvidence, DbEvidence | None]
 def verify(members: Sequence[Endpoint], least_revision: int, denied: Denied) -> Proof:
     """Return a proof without a hash. Raises RequorumError unless all members serve one cluster at ``least_revision`` or later."""
     states = _caught_up(members, least_revision)
-    gathered.different(
+    same_cluster.different(
         members, [{"header": {"cluster_id": live.cluster_id, "member_id": live.member_id}} for live, _ in states]
     )
     alarms = tuple(sorted({alarm for _, db in states if db for alarm in db.alarms}))

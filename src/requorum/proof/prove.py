@@ -16,14 +16,15 @@ from requorum import shellwords
 from requorum.deployments.config import MemberConfig
 from requorum.errors import RequorumError
 from requorum.etcd import output
-from requorum.hosts import net, programs
-from requorum.hosts.bounds import seconds_for
-from requorum.hosts.everywhere import at_once
-from requorum.proof import alarms, gathered
+from requorum.evidence.model import Peer, Unknown
+from requorum.hosts.parallel import at_once
+from requorum.hosts.system import commands, net
+from requorum.hosts.timeouts import seconds_for
+from requorum.proof import alarms, same_cluster
 from requorum.reasons import Reason, add_warnings, with_warnings
-from requorum.survey import endpoint, health, live
-from requorum.survey.endpoint import Denied, Endpoint
-from requorum.survey.evidence import Peer, Unknown
+from requorum.survey.member import endpoint, health
+from requorum.survey.member import status as member_status
+from requorum.survey.member.endpoint import Denied, Endpoint
 
 HEALTH_SECONDS = 180.0
 SETTLE_SECONDS = 30.0
@@ -116,7 +117,7 @@ def compare(
     skipped = [member.name for member in every if member not in members]
     statuses = _settled(members, quiet=quiet)
     lists = at_once(lambda pair: _listed(*pair), zip(members, statuses, strict=True))
-    gathered.one_cluster(members, statuses, lists)
+    same_cluster.one_cluster(members, statuses, lists)
     later = [*later, *(peer.id for listed in lists for peer in listed or () if peer.name in skipped)]
     behind: tuple[Reason, ...] = ()
     if not quiet:
@@ -143,7 +144,8 @@ def compare(
         refuses_writes=alarms.way_out(raised, names, etcdctl, revision - 1),
     )
     return with_warnings(
-        proof, (*behind, *gathered.absent(statuses, lists, later), *gathered.elsewhere(members, statuses, lists))
+        proof,
+        (*behind, *same_cluster.absent(statuses, lists, later), *same_cluster.elsewhere(members, statuses, lists)),
     )
 
 
@@ -183,16 +185,16 @@ def ask(member: Asked, words: Sequence[str], seconds: float = CALL_SECONDS, *, l
     """What etcdctl answers as JSON; raises RequorumError."""
     try:
         return member.json(words, seconds, log_in=log_in)
-    except programs.ProgramError as err:
-        raise RequorumError(f"{member.name} does not answer: {programs.last_line(err.detail) or err}") from err
+    except commands.ProgramError as err:
+        raise RequorumError(f"{member.name} does not answer: {commands.last_line(err.detail) or err}") from err
 
 
 def tell(member: Asked, *words: str, seconds: float = CALL_SECONDS, hint: str = "") -> str:
     """What etcdctl prints of a command that has no JSON; raises RequorumError."""
     try:
         return member.text(words, seconds)
-    except programs.ProgramError as err:
-        said = programs.last_line(err.detail) or err
+    except commands.ProgramError as err:
+        said = commands.last_line(err.detail) or err
         raise RequorumError(f"{member.name}: etcdctl {shellwords.join(words)}: {said}", hint=hint) from err
 
 
@@ -265,7 +267,7 @@ def _settled(members: Sequence[Asked], *, quiet: bool) -> list[dict[str, Any]]:
     deadline = time.monotonic() + SETTLE_SECONDS
     while True:
         statuses = at_once(_status, members)
-        gathered.different(members, statuses)
+        same_cluster.different(members, statuses)
         revisions = {int(status["header"]["revision"]) for status in statuses}
         led = {int(status.get("leader", 0)) for status in statuses}
         if (len(revisions) == 1 or not quiet) and len(led) == 1 and 0 not in led:
@@ -308,7 +310,7 @@ def _listed(member: Asked, status: dict[str, Any]) -> tuple[Peer, ...] | None:
     if status.get("isLearner"):
         return None
     try:
-        return live.peers_of(ask(member, ["member", "list"]))
+        return member_status.peers_of(ask(member, ["member", "list"]))
     except (AttributeError, KeyError, TypeError, ValueError) as err:
         raise RequorumError(f"{member.name}: its list of members cannot be read: {err!r}") from err
 

@@ -3,13 +3,14 @@
 from collections.abc import Iterator, Sequence
 from typing import Literal
 
+from requorum.evidence.model import DbEvidence, HostEvidence, MemberConfig, MemberEvidence, Place, Survey, Unknown
 from requorum.proof.access import Problem
-from requorum.survey.endpoint import CREDENTIALS_HINT
-from requorum.survey.evidence import DbEvidence, HostEvidence, MemberConfig, MemberEvidence, Place, Survey, Unknown
-from requorum.verdict import around, hazards, values, versions
+from requorum.survey.member.endpoint import CREDENTIALS_HINT
+from requorum.verdict import model
+from requorum.verdict.checks import leftovers, settings, versions
+from requorum.verdict.checks.members import certificate_faults
 from requorum.verdict.codes import FindingCode
-from requorum.verdict.findings import certificate_faults
-from requorum.verdict.values import Finding, Level, Verdict
+from requorum.verdict.model import Finding, Level, Verdict
 
 CheckName = Literal[
     "ssh",
@@ -70,7 +71,7 @@ def of_host(survey: Survey, host: HostEvidence, *, brought: bool) -> Iterator[Tr
     yield "python", "warning", "" if host.python else f"{host.why_bare or 'it has no python3'}: {slower}"
     yield "settings", "danger", host.fault
     for member in (one for one in survey.members if one.host == host.name):
-        yield "settings", "danger", not_understood(member) or _joined(hazards.refusal(survey, [member]))
+        yield "settings", "danger", not_understood(member) or _joined(settings.refusal(survey, [member]))
         if isinstance(member.place, Place):
             yield "data", "danger", _joined((member.place.obstacle, member.place.remedy))
         for part in (member.db, member.log):
@@ -126,10 +127,10 @@ def holes(survey: Survey, verdict: Verdict, powered_off: Sequence[str]) -> Itera
             "the inventory names no control-plane host: API servers elsewhere are not stopped" * no_writers,
         ),
     ]
-    stuck = verdict.kind in (values.NOTHING, values.UNDECIDED)
+    stuck = verdict.kind in (model.NOTHING, model.UNDECIDED)
     tried += [
         ("members", "danger", "" if survey.members else "no member was checked"),
-        ("data", "danger", around.refusal(survey) or (verdict.summary if stuck and reached else "")),
+        ("data", "danger", leftovers.refusal(survey) or (verdict.summary if stuck and reached else "")),
         ("powered-off", "warning", f"not checked: {', '.join(powered_off)}" if powered_off else ""),
     ]
     for snapshot in survey.snapshots:
@@ -145,7 +146,7 @@ def holes(survey: Survey, verdict: Verdict, powered_off: Sequence[str]) -> Itera
 
 def losses(survey: Survey, verdict: Verdict) -> dict[str, str]:
     """What would be lost, by the disaster."""
-    if verdict.kind not in (values.HEALTHY, values.REPLACE_MEMBERS):
+    if verdict.kind not in (model.HEALTHY, model.REPLACE_MEMBERS):
         return {"as it stands": f"{verdict.summary} (by a quick look: requorum survey --verify)"}
     unsafe = [one.name for one in survey.members if isinstance(one.config, MemberConfig) and one.config.unsafe_no_fsync]
     cut = "no acknowledged write, if the disks keep what they have fsynced"

@@ -3,7 +3,7 @@
 import re
 from pathlib import PurePosixPath
 
-from requorum.survey.evidence import MemberConfig, MemberEvidence
+from requorum.evidence.model import MemberConfig, MemberEvidence
 
 KUBEADM = "kubeadm certs renew all; then restart the control plane's pods"
 ETCD = "kubeadm certs renew all; Kubespray: cluster.yml -e force_etcd_cert_refresh=true"

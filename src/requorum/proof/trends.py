@@ -8,9 +8,9 @@ import re
 from collections.abc import Iterator, Sequence
 
 from requorum.etcd import output
-from requorum.survey.history import HOUR, History, Sample
-from requorum.verdict.brief import duration
-from requorum.verdict.values import Finding
+from requorum.proof.samples import HOUR, History, Sample
+from requorum.verdict.explain.summary import duration
+from requorum.verdict.model import Finding
 
 DAY = 86400
 SOON_DAYS = 14

@@ -5,7 +5,7 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from requorum.errors import RequorumError
-from requorum.hosts import programs
+from requorum.hosts.system import commands
 
 SECONDS = 900.0
 SOURCES = ("sources.list.d/debian.sources", "sources.list", "sources.list.d/debian.list")
@@ -39,8 +39,8 @@ def unpack(work: Path, release: str, packages: Sequence[str], into: Path) -> Non
     apt = ["apt-get", "-qq", *(word for option in options for word in ("-o", option))]
     try:
         for words in (["update", "--error-on=any"], ["download", *packages]):
-            programs.run([*apt, *words], seconds=SECONDS, env=os.environ, cwd=str(state))
+            commands.run([*apt, *words], seconds=SECONDS, env=os.environ, cwd=str(state))
         for package in state.glob("*.deb"):
-            programs.run(["dpkg", "-x", package, into], seconds=SECONDS)
-    except programs.ProgramError as err:
+            commands.run(["dpkg", "-x", package, into], seconds=SECONDS)
+    except commands.ProgramError as err:
         raise RequorumError(f"cannot download {', '.join(packages)} of Debian {release}: {err}") from err

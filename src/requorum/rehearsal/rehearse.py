@@ -15,11 +15,11 @@ from typing import Any
 from requorum.etcd import binaries, versions
 from requorum.rehearsal import cluster, damage, wreck
 from requorum.rehearsal.audit import Audit, audit
-from requorum.rehearsal.drive import Driver, WrongEnd
+from requorum.rehearsal.cli_process import Driver, WrongEnd
+from requorum.rehearsal.context import Show, Stage
 from requorum.rehearsal.gateway import NoAnswer
 from requorum.rehearsal.load import Load
 from requorum.rehearsal.scenarios import Scenario, Vacuous
-from requorum.rehearsal.stage import Show, Stage
 
 WRITERS = 12
 WRITES = 2000

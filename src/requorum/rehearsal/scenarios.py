@@ -6,7 +6,7 @@ from random import Random
 
 from requorum.rehearsal import damage, events, wreck
 from requorum.rehearsal.cluster import Member
-from requorum.rehearsal.stage import Stage
+from requorum.rehearsal.context import Stage
 
 
 class Vacuous(Exception):

@@ -2,9 +2,9 @@
 
 from dataclasses import dataclass
 
-from requorum.procedures.values import Plan
-from requorum.survey.evidence import Survey
-from requorum.verdict.values import Verdict
+from requorum.evidence.model import Survey
+from requorum.procedures.model import Plan
+from requorum.verdict.model import Verdict
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -3,11 +3,11 @@
 from dataclasses import dataclass
 
 from requorum.etcdfiles.mvcc.usage import Usage
+from requorum.evidence.shutdown_record import PowerOff
 from requorum.proof.prove import Proof
 from requorum.reasons import Reason
 from requorum.reports.hooks import HookResult
 from requorum.reports.runs import PartLeft, Recovery
-from requorum.survey.poweroff_values import PowerOff
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -4,8 +4,8 @@ from dataclasses import dataclass
 
 from requorum.inventory.inventory import Accepted
 from requorum.proof.check import State
-from requorum.run.fallback import Section
-from requorum.verdict.values import Finding
+from requorum.run.manual_recovery import Section
+from requorum.verdict.model import Finding
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -4,9 +4,9 @@ from dataclasses import dataclass
 
 from requorum.reasons import Reason
 from requorum.reports.survey import SurveyAndVerdict
-from requorum.verdict.values import Source
+from requorum.verdict.model import Source
 from requorum.workbench.audit import Audit
-from requorum.workbench.bench import Built
+from requorum.workbench.build import Built
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -5,14 +5,14 @@ from dataclasses import dataclass
 
 from requorum.error_codes import ErrorCode
 from requorum.errors import Locked, Refused, RequorumError, UsageError
-from requorum.procedures.values import PlanKind
+from requorum.procedures.model import PlanKind
 from requorum.proof.prove import Proof
 from requorum.reasons import Reason
 from requorum.reports.hooks import HookResult
-from requorum.run.holdings import Location
-from requorum.run.newer import NewerData
-from requorum.run.preview import Action
-from requorum.verdict.values import RolledBackWrites
+from requorum.run.engine.newer_data import NewerData
+from requorum.run.engine.rollback_preview import Action
+from requorum.run.history.data_extent import Location
+from requorum.verdict.model import RolledBackWrites
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

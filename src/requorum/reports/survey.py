@@ -2,8 +2,8 @@
 
 from dataclasses import dataclass
 
-from requorum.survey.evidence import Survey
-from requorum.verdict.values import Verdict
+from requorum.evidence.model import Survey
+from requorum.verdict.model import Verdict
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

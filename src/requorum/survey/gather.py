@@ -14,7 +14,7 @@ from urllib.parse import urlsplit
 import anyio
 import anyio.to_thread
 
-from requorum.deployments import controlplane, kinds, kubelet, reach
+from requorum.deployments import controlplane, kinds, kubelet, name_resolution
 from requorum.deployments.config import MemberConfig
 from requorum.deployments.values import Deployment
 from requorum.errors import RequorumError, Unreachable, UsageError
@@ -22,31 +22,9 @@ from requorum.etcd import versions
 from requorum.etcd.binaries import Binaries
 from requorum.etcdfiles import datadir
 from requorum.etcdfiles.faults import EtcdFileError
-from requorum.hosts import net, units
-from requorum.hosts.connection import Connection, Connections, Here
-from requorum.hosts.location import location
-from requorum.inventory.inventory import Host, Inventory
-from requorum.shellwords import quote
-from requorum.survey import (
-    at_hand,
-    beyond,
-    causes,
-    compared,
-    comparing,
-    disks,
-    forking,
-    live,
-    looking,
-    merging,
-    places,
-    poweroff,
-    restored,
-    untied,
-    without_python,
-)
-from requorum.survey.codes import HOLDS_NOTHING
-from requorum.survey.endpoint import Endpoint
-from requorum.survey.evidence import (
+from requorum.evidence import majority
+from requorum.evidence.codes import HOLDS_NOTHING
+from requorum.evidence.model import (
     Certificate,
     Comparison,
     ControlPod,
@@ -62,8 +40,18 @@ from requorum.survey.evidence import (
     Survey,
     Unknown,
 )
+from requorum.hosts.connection import Connection, Connections, Here
+from requorum.hosts.location import location
+from requorum.hosts.system import net, systemd
+from requorum.inventory.inventory import Host, Inventory
+from requorum.shellwords import quote
+from requorum.survey.compare import db_ahead_of_wal, dbs, disjoint_wals, merge, restores, wals
+from requorum.survey.member import binaries as member_binaries
+from requorum.survey.member import leftovers, shell_fallback, shutdown_record, status
+from requorum.survey.member.endpoint import Endpoint
+from requorum.survey.readers import causes, data_dir, disk_layout
 
-without_python.register()
+shell_fallback.register()
 
 SERVICES = ("kube-apiserver.service", "kube-controller-manager.service", "kube-scheduler.service", "kubelet.service")
 """What is stopped before etcd, in this order, and comes back in reverse."""
@@ -86,7 +74,7 @@ async def survey_hosts(
     """Survey the hosts of an inventory but those that are off, their members, and the snapshots named in it or given.
 
     ``binaries`` are etcd's programs for members that are plain processes. ``readers`` read etcd's files in place of
-    ``connections`` (:mod:`requorum.survey.copies`).
+    ``connections`` (:mod:`requorum.survey.member.copies`).
     """
     readers = readers or connections
     hosts = [host for host in inventory.hosts if host.name not in powered_off]
@@ -103,12 +91,12 @@ async def survey_hosts(
     assumed = {host.name for host in hosts if host.assumed}
     no_members = {host.name for host in seen if host.name in assumed and _has_api_server(host)}
     members = [member for member in members if not (member.absent and member.host in no_members)]
-    members = looking.without_each_other(members)
-    around = looking.snapshots(
+    members = leftovers.without_each_other(members)
+    around = leftovers.snapshots(
         members, read, lambda member: connections[member.host], lambda member: member.host, in_full=in_full
     )
     read += (await _all_at_once([], [], around))[2]
-    members = await anyio.to_thread.run_sync(live.hashed, members, lambda member: connections[member.host])
+    members = await anyio.to_thread.run_sync(status.hashed, members, lambda member: connections[member.host])
     together = await _together(members, read, lambda member: readers[member.host], readers, in_full=in_full)
     return _survey(inventory.cluster, together, read, in_full=in_full, binaries=binaries, hosts=seen)
 
@@ -174,7 +162,7 @@ async def survey_dirs(
     members, _, read = await _all_at_once(
         reading, [], [partial(read_snapshot, str(path), None, in_full=in_full) for path in saved]
     )
-    around = looking.snapshots(members, read, lambda _: Here(), lambda _: "", in_full=in_full)
+    around = leftovers.snapshots(members, read, lambda _: Here(), lambda _: "", in_full=in_full)
     read += (await _all_at_once([], [], around))[2]
     together = await _together(members, read, lambda _: Here(), None, in_full=in_full)
     return _survey("", together, read, in_full=in_full, binaries=binaries)
@@ -207,16 +195,16 @@ async def _together(
         return connections[snapshot.host] if snapshot.host and connections is not None else Here()
 
     def tell() -> _Together:
-        told = restored.told(members, connection_of)
-        forks = forking.forks(told, connection_of)
+        told = restores.told(members, connection_of)
+        forks = wals.forks(told, connection_of)
         if alive:
-            return _Together(members=told, forks=forks, untied=untied.with_served(told, connection_of, forks))
-        placed = beyond.placed(told, connection_of, forks)
-        comparisons = comparing.compare(placed, connection_of, snapshots, host_of, in_full=in_full)
-        checked = comparing.with_provenance(placed, comparisons, connection_of, forks) if in_full else placed
-        out, _ = compared.outvoted(comparisons)
-        merged = merging.merge(checked, connection_of, in_full=in_full, without=tuple(out), forks=forks)
-        apart = untied.with_furthest(checked, connection_of, forks) if in_full else ()
+            return _Together(members=told, forks=forks, untied=disjoint_wals.with_served(told, connection_of, forks))
+        placed = db_ahead_of_wal.placed(told, connection_of, forks)
+        comparisons = dbs.compare(placed, connection_of, snapshots, host_of, in_full=in_full)
+        checked = dbs.with_provenance(placed, comparisons, connection_of, forks) if in_full else placed
+        out, _ = majority.outvoted(comparisons)
+        merged = merge.merge(checked, connection_of, in_full=in_full, without=tuple(out), forks=forks)
+        apart = disjoint_wals.with_furthest(checked, connection_of, forks) if in_full else ()
         return _Together(members=checked, compared=comparisons, merged=merged, forks=forks, untied=apart)
 
     return await anyio.to_thread.run_sync(tell)
@@ -264,7 +252,9 @@ def _survey(
         [binaries] if binaries else []
     )
     newest = max(
-        (binaries.version for binaries in known), key=versions.numbers, default=at_hand.version_of_images(members)
+        (binaries.version for binaries in known),
+        key=versions.numbers,
+        default=member_binaries.version_of_images(members),
     )
     return Survey(
         cluster=cluster,
@@ -308,7 +298,7 @@ def services_of(connection: Connection) -> tuple[Service, ...]:
     """The units of Kubernetes that are installed on a host."""
     return tuple(
         Service(unit=unit.name, active=unit.active, wanted=unit.wanted, fenced_by=unit.fenced_by, fences=unit.fences)
-        for unit in connection.call(units.show, list(SERVICES))
+        for unit in connection.call(systemd.show, list(SERVICES))
         if unit.there
     )
 
@@ -328,7 +318,7 @@ def survey_member(
             return _nothing_of(host, Unknown(code="not-installed", unknown=kinds.missing(host.etcd)))
         config = kinds.of(deployment).read_config(connection, deployment)
         here = not deployment.supervised and connection.local
-        its_tools = binaries if here and binaries else at_hand.find(connection, deployment, config)
+        its_tools = binaries if here and binaries else member_binaries.find(connection, deployment, config)
         found_here = read_dir(
             connection,
             config.data_dir,
@@ -342,12 +332,12 @@ def survey_member(
         )
         running = not isinstance(found_here.process, Unknown) and found_here.process.running
         return dataclasses.replace(
-            poweroff.with_certificates(connection, found_here),
+            shutdown_record.with_certificates(connection, found_here),
             hindrance="" if running else kinds.of(deployment).hindrance(connection, deployment),
             certificates=_certificates(connection, config),
             clock=connection.call(net.clock),
-            unresolved=reach.unresolved(connection, config),
-            still_at=reach.still_at(connection, config, _known_urls(found_here)),
+            unresolved=name_resolution.unresolved(connection, config),
+            still_at=name_resolution.still_at(connection, config, _known_urls(found_here)),
         )
     except (RequorumError, OSError) as err:
         reachable = not isinstance(err, Unreachable)
@@ -373,9 +363,9 @@ def _certificates(connection: Connection, config: MemberConfig) -> tuple[Certifi
     paths = [path for path in (*config.certificates, config.ca, config.cert) if path]
     if not paths:
         return ()
-    from requorum.survey import certificates  # only here: what reads them takes longer to load than all the rest
+    from requorum.survey.member import tls  # only here: what reads them takes longer to load than all the rest
 
-    return certificates.read(connection, paths)
+    return tls.read(connection, paths)
 
 
 def _nothing_of(host: Host, why: Unknown, *, reachable: bool = True) -> MemberEvidence:
@@ -416,20 +406,20 @@ def read_dir(
     """One data dir, or the ``inner`` of one. A db that a running etcd holds is read by its few pages only, never in full."""
     layout = datadir.layout_of(path, wal_dir or None, inner)
     port = _port_of(config.endpoint) if config else 0
-    running = connection.call(disks.read_process, [layout.data_dir, layout.wal_dir], port)
+    running = connection.call(data_dir.read_process, [layout.data_dir, layout.wal_dir], port)
     answer: LiveEvidence | Unknown = Unknown(code="not-running", unknown="it is not running")
     if (
         config is not None
         and isinstance(binaries, Binaries)
-        and (running.running or live.answers(connection, config.endpoint))
+        and (running.running or status.answers(connection, config.endpoint))
     ):
         named = config.endpoint
-        config = dataclasses.replace(config, endpoint=live.where(connection, config, binaries, running.ports))
-        answer = live.ask(connection, config, binaries)
+        config = dataclasses.replace(config, endpoint=status.where(connection, config, binaries, running.ports))
+        answer = status.ask(connection, config, binaries)
         if isinstance(answer, LiveEvidence) and config.endpoint != named:
             answer = dataclasses.replace(answer, next_at=named)
     db, log, tail = (reader or connection).call(
-        disks.read_member,
+        data_dir.read_member,
         layout.data_dir,
         layout.wal_dir,
         in_full=in_full and not running.running,
@@ -440,7 +430,7 @@ def read_dir(
     if isinstance(answer, Unknown) and answer.code == "auth-denied" and running.running:
         assert config is not None
         assert isinstance(binaries, Binaries)
-        answer = live.from_disk(Endpoint(host=connection, tools=binaries, config=config), answer, db, log)
+        answer = status.from_disk(Endpoint(host=connection, tools=binaries, config=config), answer, db, log)
     if isinstance(answer, LiveEvidence) and isinstance(log, LogEvidence) and answer.member_id == log.member_id:
         # one that wants a password does not tell
         answer = dataclasses.replace(answer, cluster_id=answer.cluster_id or log.cluster_id)
@@ -451,15 +441,15 @@ def read_dir(
         wal_dir=layout.wal_dir,
         config=config or Unknown(code="skipped", unknown="plain data dirs come without one"),
         deployment=deployment or Unknown(code="skipped", unknown="plain data dirs come without one"),
-        place=connection.call(places.read_place, layout),
+        place=connection.call(disk_layout.read_place, layout),
         process=running,
         live=answer,
         db=db,
         log=log,
         tail=tail,
         tools=binaries or Unknown(code="skipped", unknown="not looked for"),
-        disk=() if connection.bare else connection.call(disks.disk_of, layout),
-        around=looking.look(connection, layout, log, running, deployment, others),
+        disk=() if connection.bare else connection.call(data_dir.disk_of, layout),
+        around=leftovers.look(connection, layout, log, running, deployment, others),
     )
 
 
@@ -475,7 +465,7 @@ def read_snapshot(named: str, connections: Connections | None, *, in_full: bool)
     place = location(named, connections.names() if connections is not None else ())
     if connections is not None and place.host and place.whole:
         try:
-            return connections[place.host].call(disks.read_snapshot, place.path, place.host, in_full=in_full)
+            return connections[place.host].call(data_dir.read_snapshot, place.path, place.host, in_full=in_full)
         except Unreachable as err:
             return SnapshotEvidence(path=place.path, host=place.host, db=causes.unknown_of(err))
-    return disks.read_snapshot(named, "", in_full=in_full)
+    return data_dir.read_snapshot(named, "", in_full=in_full)

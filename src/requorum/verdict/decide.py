@@ -4,24 +4,19 @@ from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from typing import Literal
 
-from requorum.survey.evidence import (
+from requorum.evidence.model import (
     Survey,
     Unknown,
 )
-from requorum.verdict import around, rolled_back, values
-from requorum.verdict.audit import audit_source, audit_start, missed
-from requorum.verdict.basis import basis
-from requorum.verdict.cases import Case, all_sources, case_of, chosen, nothing_left, open_question, uncounted_sources
+from requorum.verdict import model
+from requorum.verdict.checks import leftovers
+from requorum.verdict.checks.live_cluster import Living, in_its_place, living, startable
+from requorum.verdict.checks.members import member_findings, not_seen
+from requorum.verdict.checks.refusals import refusals
+from requorum.verdict.cluster.view import Electorate, electorates
 from requorum.verdict.codes import NoStartCode, Reason, text_of
-from requorum.verdict.findings import member_findings, not_seen
-from requorum.verdict.living import Living, in_its_place, living, startable
-from requorum.verdict.membership import Electorate, electorates
-from requorum.verdict.refusals import refusals
-from requorum.verdict.rules import Clusters, Facts, Histories, Read, Rule, rule_for
-from requorum.verdict.startasis import start_as_is
-from requorum.verdict.tornend import taken_off
-from requorum.verdict.values import Basis, Finding, Source, StartAsIs, Verdict
-from requorum.verdict.words import (
+from requorum.verdict.explain import rolled_back
+from requorum.verdict.explain.text import (
     cluster_name,
     loss_text,
     read_proof,
@@ -29,6 +24,21 @@ from requorum.verdict.words import (
     start_proof,
     start_summary,
     who_leads,
+)
+from requorum.verdict.loss.cross_check import audit_source, audit_start, missed
+from requorum.verdict.loss.quorum_proof import basis
+from requorum.verdict.loss.torn_tail import taken_off
+from requorum.verdict.model import Basis, Finding, Source, StartAsIs, Verdict
+from requorum.verdict.recovery.start_as_is import start_as_is
+from requorum.verdict.rules import Clusters, Facts, Histories, Read, Rule, rule_for
+from requorum.verdict.timeline_choice import (
+    Case,
+    all_sources,
+    case_of,
+    chosen,
+    nothing_left,
+    open_question,
+    uncounted_sources,
 )
 
 _STRAYS = (
@@ -85,11 +95,11 @@ def decide(survey: Survey) -> Verdict:
     found = basis(case.newest, cluster)
     if found is not None and not found.unproven and (ahead := _ahead_of_disks(case)):
         found = replace(found, unproven=ahead.text, unproven_code=ahead.code)
-    from_source = seen.sources and rule.outcome in (values.REBUILD, values.UNDECIDED)
+    from_source = seen.sources and rule.outcome in (model.REBUILD, model.UNDECIDED)
     set_aside = rolled_back.not_in(survey, seen.sources[0] if from_source else None)
     summary, proof = _told(rule, seen, survey, cluster, found, rolled_back.exception(set_aside))
     refusal, rebuild = refusals(survey, cluster, rule.outcome)
-    audited = seen.disagreement and rule.outcome == values.UNDECIDED
+    audited = seen.disagreement and rule.outcome == model.UNDECIDED
     return Verdict(
         kind=rule.outcome,
         cluster=cluster_name(survey.cluster, cluster.cluster_id),
@@ -104,7 +114,7 @@ def decide(survey: Survey) -> Verdict:
             *seen.alive.findings,
             *member_findings(survey, cluster),
         ),
-        start=seen.start if rule.outcome == values.START_AS_IS else None,
+        start=seen.start if rule.outcome == model.START_AS_IS else None,
         sources=_as_audited(survey, cluster, cases, seen) if audited else seen.sources,
         unsurveyed=cluster.unsurveyed,
         refusal=refusal.text,
@@ -118,8 +128,8 @@ def decide(survey: Survey) -> Verdict:
         tie=cluster.tie,
         rule=rule.letter,
         rule_code=rule.code,
-        no_start_code=seen.no_start.code if seen.no_start and rule.outcome == values.REBUILD else "",
-        startable=startable(seen.alive, survey, cluster) if rule.outcome == values.REPLACE_MEMBERS else (),
+        no_start_code=seen.no_start.code if seen.no_start and rule.outcome == model.REBUILD else "",
+        startable=startable(seen.alive, survey, cluster) if rule.outcome == model.REPLACE_MEMBERS else (),
         rolled_back_writes=set_aside,
     )
 
@@ -159,7 +169,7 @@ def _observe(survey: Survey, case: Case, cases: Sequence[Case], choice: Historie
         no_start=no_start,
         sources=sources,
         disagreement=disagreement,
-        unread=_unread(survey) or around.hidden(survey),
+        unread=_unread(survey) or leftovers.hidden(survey),
     )
 
 
@@ -177,7 +187,7 @@ def _ahead_of_disks(case: Case) -> Reason[Literal["snapshot-ahead", "revision-ah
 def _snapshots_ahead(case: Case) -> list[Source]:
     """Return the snapshots of this timeline at the paths where one is ahead of every disk."""
     paths = {finding.subject for finding in case.findings if finding.code == "snapshot-ahead"}
-    return [one for one in case.sources if one.kind == values.SNAPSHOT and one.db in paths and not one.last_resort]
+    return [one for one in case.sources if one.kind == model.SNAPSHOT and one.db in paths and not one.last_resort]
 
 
 def _with_strays(sources: tuple[Source, ...], strays: Sequence[Source]) -> tuple[Source, ...]:
@@ -218,15 +228,17 @@ def _told(
     """Return the summary and the proof for the row that decided. ``exception`` is appended to a statement of loss."""
     if rule.letter == "H":
         return seen.histories.text, () if seen.histories.code in _WITHOUT_PROOF else read_proof(found)
-    if rule.outcome == values.START_AS_IS and (start := seen.start):
-        aside = [name for member in survey.members if member.name in start.members and (name := around.renamed(member))]
+    if rule.outcome == model.START_AS_IS and (start := seen.start):
+        aside = [
+            name for member in survey.members if member.name in start.members and (name := leftovers.renamed(member))
+        ]
         first = f"; first rename {', '.join(aside)} to member" if aside else ""
         return start_summary(start, found, exception) + first, (*read_proof(found), *start_proof(start, found))
-    if rule.outcome == values.REBUILD:
+    if rule.outcome == model.REBUILD:
         best = seen.sources[0]
         proof = (f"not started as is: {seen.no_start}", *read_proof(found), *source_proof(best, exception))
         return f"rebuild from {best.id}: {loss_text(best.loss)}{exception}", proof
-    if rule.outcome == values.REPLACE_MEMBERS:
+    if rule.outcome == model.REPLACE_MEMBERS:
         return in_its_place(seen.alive, survey, cluster), ()
     alive, led = seen.alive, [member.name for member in seen.alive.led]
     maybe = "possibly " if alive.conflict == "disk may be ahead" else ""
@@ -242,7 +254,7 @@ def _told(
         else "the only member serves and has a leader",
         "F": f"{who_leads(led)}, and what lives is not stopped by itself: requorum fence, if it must be",
         "G": seen.tie,
-        "K": around.NOTHING,
+        "K": leftovers.NOTHING,
         "L": text_of(seen.unread),
         "M": twice,
         "N": twice,

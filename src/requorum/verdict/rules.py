@@ -8,7 +8,7 @@ a letter, which reports have printed since the first release.
 from dataclasses import dataclass, fields
 from typing import Literal
 
-from requorum.verdict import values
+from requorum.verdict import model
 from requorum.verdict.codes import RuleCode
 
 ANY = ""
@@ -71,7 +71,7 @@ class Rule:
 
     letter: str
     code: RuleCode
-    outcome: values.Outcome
+    outcome: model.Outcome
     why: str
     clusters: str = ANY
     alive: str = ANY
@@ -97,14 +97,14 @@ RULES = (
     Rule(
         letter="A",
         code="clusters-equal",
-        outcome=values.UNDECIDED,
+        outcome=model.UNDECIDED,
         why="the disks belong to several clusters, and none has more disks than the others",
         clusters="equal",
     ),
     Rule(
         letter="A",
         code="minority-cluster-ahead",
-        outcome=values.UNDECIDED,
+        outcome=model.UNDECIDED,
         why="most disks belong to one cluster, but a disk of another cluster of these members may have a higher "
         "revision",
         clusters="minority ahead",
@@ -112,21 +112,21 @@ RULES = (
     Rule(
         letter="A",
         code="lone-member",
-        outcome=values.UNDECIDED,
+        outcome=model.UNDECIDED,
         why="the only WAL left belongs to a one-member cluster, but more members are expected",
         clusters="lone member",
     ),
     Rule(
         letter="A",
         code="only-uncounted-disks",
-        outcome=values.UNDECIDED,
+        outcome=model.UNDECIDED,
         why="the only disks with usable data do not count as this cluster's",
         clusters="uncounted",
     ),
     Rule(
         letter="B",
         code="other-cluster-running",
-        outcome=values.UNDECIDED,
+        outcome=model.UNDECIDED,
         why="the running members belong to another cluster than most disks",
         clusters="one",
         alive=_LIVES,
@@ -135,7 +135,7 @@ RULES = (
     Rule(
         letter="B",
         code="running-on-shared-disk",
-        outcome=values.UNDECIDED,
+        outcome=model.UNDECIDED,
         why="a member runs on another member's disk",
         clusters="one",
         alive=_LIVES,
@@ -144,7 +144,7 @@ RULES = (
     Rule(
         letter="B",
         code="disk-ahead-of-live",
-        outcome=values.UNDECIDED,
+        outcome=model.UNDECIDED,
         why="a stopped disk has committed writes that the running cluster lacks: replacing that member would lose them",
         clusters="one",
         alive=_LIVES,
@@ -153,7 +153,7 @@ RULES = (
     Rule(
         letter="B",
         code="disk-may-be-ahead-of-live",
-        outcome=values.UNDECIDED,
+        outcome=model.UNDECIDED,
         why="a stopped disk records a higher index or revision than the running cluster, and nothing confirms or "
         "rules out that it is ahead",
         clusters="one",
@@ -163,7 +163,7 @@ RULES = (
     Rule(
         letter="B",
         code="live-cluster-forced",
-        outcome=values.UNDECIDED,
+        outcome=model.UNDECIDED,
         why="the running cluster may have been forced out of a larger one, whose other disks may have writes that it "
         "lacks",
         clusters="one",
@@ -173,7 +173,7 @@ RULES = (
     Rule(
         letter="B",
         code="snapshot-ahead-of-live",
-        outcome=values.UNDECIDED,
+        outcome=model.UNDECIDED,
         why="a snapshot is ahead of the running cluster",
         clusters="one",
         alive=_LIVES,
@@ -182,7 +182,7 @@ RULES = (
     Rule(
         letter="B",
         code="seen-revision-ahead-of-live",
-        outcome=values.UNDECIDED,
+        outcome=model.UNDECIDED,
         why="a revision was served that the running cluster has not reached",
         clusters="one",
         alive=_LIVES,
@@ -191,7 +191,7 @@ RULES = (
     Rule(
         letter="C",
         code="live-db-contradicts-wal",
-        outcome=values.UNDECIDED,
+        outcome=model.UNDECIDED,
         why="a running member's db contradicts its own WAL",
         clusters="one",
         alive=_LIVES,
@@ -200,7 +200,7 @@ RULES = (
     Rule(
         letter="C",
         code="live-data-differs",
-        outcome=values.UNDECIDED,
+        outcome=model.UNDECIDED,
         why="members serve with different data: whatever is done next makes one of them right",
         clusters="one",
         alive=_LIVES,
@@ -209,7 +209,7 @@ RULES = (
     Rule(
         letter="C",
         code="two-clusters-running",
-        outcome=values.UNDECIDED,
+        outcome=model.UNDECIDED,
         why="members run as two clusters, and clients may write to either",
         clusters="one",
         alive=_LIVES,
@@ -218,7 +218,7 @@ RULES = (
     Rule(
         letter="D",
         code="healthy",
-        outcome=values.HEALTHY,
+        outcome=model.HEALTHY,
         why="every member answers with a leader, and nothing contradicts them",
         clusters="one",
         alive="all",
@@ -227,7 +227,7 @@ RULES = (
     Rule(
         letter="E",
         code="quorum-running",
-        outcome=values.REPLACE_MEMBERS,
+        outcome=model.REPLACE_MEMBERS,
         why="a quorum serves, and no stopped disk proves more than it has: a restore would throw away what it holds",
         clusters="one",
         alive="quorum",
@@ -236,7 +236,7 @@ RULES = (
     Rule(
         letter="F",
         code="leader-without-quorum",
-        outcome=values.UNDECIDED,
+        outcome=model.UNDECIDED,
         why="a member answers with a leader, although too few are seen for a quorum: what lives is never stopped by a"
         " count",
         clusters="one",
@@ -246,7 +246,7 @@ RULES = (
     Rule(
         letter="G",
         code="data-tie",
-        outcome=values.UNDECIDED,
+        outcome=model.UNDECIDED,
         why="members that went through one log hold different data, and none has a majority",
         clusters="one",
         alive="none",
@@ -255,7 +255,7 @@ RULES = (
     Rule(
         letter="H",
         code="given-snapshot-unverified",
-        outcome=values.UNDECIDED,
+        outcome=model.UNDECIDED,
         why="a snapshot that you gave is ahead of the disks, but has a wrong checksum or may be from another "
         "incarnation of the cluster",
         clusters="one",
@@ -266,7 +266,7 @@ RULES = (
     Rule(
         letter="H",
         code="restored-on-one-member",
-        outcome=values.UNDECIDED,
+        outcome=model.UNDECIDED,
         why="one member was restored from a snapshot that the others do not contain",
         clusters="one",
         alive="none",
@@ -276,7 +276,7 @@ RULES = (
     Rule(
         letter="H",
         code="lagging-disk-diverged",
-        outcome=values.UNDECIDED,
+        outcome=model.UNDECIDED,
         why="a disk that seems to lag has writes that the others lack",
         clusters="one",
         alive="none",
@@ -286,7 +286,7 @@ RULES = (
     Rule(
         letter="H",
         code="db-other-incarnation",
-        outcome=values.UNDECIDED,
+        outcome=model.UNDECIDED,
         why="a db is from another incarnation of the cluster than the WALs, and each may have writes that the other "
         "lacks",
         clusters="one",
@@ -297,7 +297,7 @@ RULES = (
     Rule(
         letter="H",
         code="altered-db-ahead",
-        outcome=values.UNDECIDED,
+        outcome=model.UNDECIDED,
         why="a db with an altered record goes further than everything that can be rebuilt without it",
         clusters="one",
         alive="none",
@@ -307,7 +307,7 @@ RULES = (
     Rule(
         letter="H",
         code="data-moved",
-        outcome=values.UNDECIDED,
+        outcome=model.UNDECIDED,
         why="no data dir has data, because it was moved or set aside",
         clusters="one",
         alive="none",
@@ -317,7 +317,7 @@ RULES = (
     Rule(
         letter="H",
         code="newest-timeline-has-no-db",
-        outcome=values.UNDECIDED,
+        outcome=model.UNDECIDED,
         why="the timeline that goes furthest has no db to rebuild from, but another timeline has one",
         clusters="one",
         alive="none",
@@ -327,7 +327,7 @@ RULES = (
     Rule(
         letter="H",
         code="timelines-diverge",
-        outcome=values.UNDECIDED,
+        outcome=model.UNDECIDED,
         why="the logs tell several histories under one name, and each holds what the others lack",
         clusters="one",
         alive="none",
@@ -337,7 +337,7 @@ RULES = (
     Rule(
         letter="I",
         code="start-as-is",
-        outcome=values.START_AS_IS,
+        outcome=model.START_AS_IS,
         why="a majority can start on its own disks, one of them holds the highest log, and it is proven that this is "
         "all",
         clusters="one",
@@ -350,7 +350,7 @@ RULES = (
     Rule(
         letter="J",
         code="rebuild",
-        outcome=values.REBUILD,
+        outcome=model.REBUILD,
         why="the disks cannot be started as they are, and what loses least is known",
         clusters="one",
         alive="none",
@@ -363,7 +363,7 @@ RULES = (
     Rule(
         letter="K",
         code="nothing-usable",
-        outcome=values.NOTHING,
+        outcome=model.NOTHING,
         why="everything was read, and nothing of it can be used",
         clusters="one",
         alive="none",
@@ -376,7 +376,7 @@ RULES = (
     Rule(
         letter="L",
         code="disks-not-read",
-        outcome=values.UNDECIDED,
+        outcome=model.UNDECIDED,
         why="nothing that was read can be used, but not everything could be read",
         clusters="one",
         alive="none",
@@ -389,7 +389,7 @@ RULES = (
     Rule(
         letter="L",
         code="data-set-aside",
-        outcome=values.UNDECIDED,
+        outcome=model.UNDECIDED,
         why="nothing that was read can be used, but an unfinished run has set data aside",
         clusters="one",
         alive="none",
@@ -402,7 +402,7 @@ RULES = (
     Rule(
         letter="L",
         code="leftovers-not-read",
-        outcome=values.UNDECIDED,
+        outcome=model.UNDECIDED,
         why="nothing that was read can be used, but files near a data dir could not be read",
         clusters="one",
         alive="none",
@@ -415,7 +415,7 @@ RULES = (
     Rule(
         letter="M",
         code="start-cross-check-failed",
-        outcome=values.UNDECIDED,
+        outcome=model.UNDECIDED,
         why="the members could start, but the second computation of the loss finds entries that they lack",
         clusters="one",
         alive="none",
@@ -427,7 +427,7 @@ RULES = (
     Rule(
         letter="N",
         code="rebuild-cross-check-failed",
-        outcome=values.UNDECIDED,
+        outcome=model.UNDECIDED,
         why="there is something to rebuild from, but the second computation of its loss finds more than the first",
         clusters="one",
         alive="none",

@@ -14,10 +14,10 @@ from requorum.errors import RequorumError
 from requorum.etcdfiles.faults import EtcdFileError
 from requorum.etcdfiles.mvcc import dbfile
 from requorum.etcdfiles.mvcc.digests import Digests, marks_for
-from requorum.hosts import programs
 from requorum.hosts.connection import Connection
-from requorum.hosts.everywhere import at_once
-from requorum.workbench import bench
+from requorum.hosts.parallel import at_once
+from requorum.hosts.system import commands
+from requorum.workbench import build
 
 BLOCKS = 128
 """A difference is told to lie in one of so many ranges of revisions."""
@@ -66,7 +66,7 @@ def read_ahead(members: Sequence[Db], revision: int) -> Ahead | None:
 
 
 def _stamped(db: Db) -> tuple[str, object]:
-    return db.name, db.host.call(programs.stamp_of, db.path)
+    return db.name, db.host.call(commands.stamp_of, db.path)
 
 
 def audit(built: Db, members: Sequence[Db], inside: Sequence[Db] = (), ahead: Ahead | None = None) -> Audit:
@@ -115,7 +115,7 @@ def _marks(dbs: Sequence[Db], *revisions: int) -> tuple[int, ...]:
 def _reader(key: str, marks: tuple[int, ...]) -> Callable[[Db], Digests | str]:
     def read(db: Db) -> Digests | str:
         try:
-            return db.host.call(bench.digests, db.path, key, marks)
+            return db.host.call(build.digests, db.path, key, marks)
         except RequorumError as err:
             return err.message
 

@@ -1,7 +1,7 @@
 """What it takes to build a source."""
 
-from requorum.verdict.values import Source
-from requorum.workbench.bench import Part, Recipe
+from requorum.verdict.model import Source
+from requorum.workbench.build import Part, Recipe
 
 
 def recipe_of(source: Source, parts: tuple[Part, ...] = ()) -> Recipe:

@@ -1,4 +1,4 @@
-"""The workbench for a host without Python: :mod:`requorum.workbench.bench`, driven from this machine.
+"""The workbench for a host without Python: :mod:`requorum.workbench.build`, driven from this machine.
 
 This machine writes the log and checks the result. etcd and etcdutl run on the host: a host's binaries must never run here,
 and this machine needs none of its own. The source stays on the host, so any machine can resume the run.
@@ -15,12 +15,12 @@ from requorum.etcdfiles.faults import EtcdFileError
 from requorum.etcdfiles.messages import Entry
 from requorum.etcdfiles.mvcc import dbfile, emptydb
 from requorum.etcdfiles.wal import writing
-from requorum.hosts import files, programs
-from requorum.hosts.bounds import seconds_for
 from requorum.hosts.connection import Connection
-from requorum.survey.copies import Mirror
-from requorum.workbench import bench
-from requorum.workbench.bench import Built, Recipe
+from requorum.hosts.system import commands, files
+from requorum.hosts.timeouts import seconds_for
+from requorum.survey.member.copies import Mirror
+from requorum.workbench import build as workbench_build
+from requorum.workbench.build import Built, Recipe
 
 _META_BYTES = 2 * 65536
 """A db begins with two meta pages, of 64 KiB at most."""
@@ -34,8 +34,8 @@ trap 'rm -rf -- "$sockets"' EXIT
 etcd=$!
 trap 'kill -KILL $etcd; exit 1' TERM HUP
 while kill -0 $etcd 2>/dev/null; do
-  if [ -S {bench.CLIENT} ]; then
-    answer=$("$etcdctl" --endpoints=unix://{bench.CLIENT} get health 2>&1) && answer=ready
+  if [ -S {workbench_build.CLIENT} ]; then
+    answer=$("$etcdctl" --endpoints=unix://{workbench_build.CLIENT} get health 2>&1) && answer=ready
     case "$answer" in ready|*"{output.NO_USER}"*) kill -TERM $etcd; wait $etcd; exit 0;; esac
   fi
   sleep 0.05
@@ -67,12 +67,12 @@ def build(
         _apply(host, db, folder, binaries)
         size = _cut(mirror, db)
         host.call(files.replace_durably, db, target)
-        host.call(programs.run, ["sync", "--", target], seconds=seconds_for(size))
+        host.call(commands.run, ["sync", "--", target], seconds=seconds_for(size))
         revision = dbfile.read_facts(str(mirror.copy_file(target))).revision
-        bench.check_revision(recipe, revision)
+        workbench_build.check_revision(recipe, revision)
     except EtcdFileError as err:
         raise RequorumError(f"the workbench's files cannot be read: {err}") from err
-    except programs.ProgramError as err:
+    except commands.ProgramError as err:
         raise RequorumError(f"{host.name}: {err}", hint=f"the command was: {err.command}") from err
     finally:
         host.call(files.remove_made, folder)
@@ -85,9 +85,11 @@ def _restore(host: Connection, recipe: Recipe, folder: Path, binaries: Binaries)
         host.call(files.write_durably, Path(db), emptydb.content())
     limit = seconds_for(host.call(files.size_of, db))
     try:
-        host.call(programs.run, bench.restore_command(recipe, db, folder, binaries), seconds=limit, cwd=str(folder))
-    except programs.ProgramError as err:
-        raise bench.not_restored(db, err) from err
+        host.call(
+            commands.run, workbench_build.restore_command(recipe, db, folder, binaries), seconds=limit, cwd=str(folder)
+        )
+    except commands.ProgramError as err:
+        raise workbench_build.not_restored(db, err) from err
 
 
 def _append_log(mirror: Mirror, entries: list[Entry], wal_dir: Path) -> None:
@@ -95,7 +97,7 @@ def _append_log(mirror: Mirror, entries: list[Entry], wal_dir: Path) -> None:
     if not entries:
         return
     mirror.copy_directory(str(wal_dir))
-    log = bench.extended(bench.own_log(mirror.path(wal_dir)), entries)
+    log = workbench_build.extended(workbench_build.own_log(mirror.path(wal_dir)), entries)
     mirror.host.call(files.remove_made, wal_dir)
     mirror.host.call(files.make_dir, wal_dir)
     with mirror.host.append_to(str(wal_dir / writing.FIRST_SEGMENT)) as stream:
@@ -104,20 +106,25 @@ def _append_log(mirror: Mirror, entries: list[Entry], wal_dir: Path) -> None:
 
 def _apply(host: Connection, db: Path, folder: Path, binaries: Binaries) -> None:
     """Let etcd apply every entry and close its db; see :func:`bench._apply` for why it may take several starts."""
-    etcd = bench.etcd_command(folder / "data", host.call(files.size_of, str(db)), binaries)
+    etcd = workbench_build.etcd_command(folder / "data", host.call(files.size_of, str(db)), binaries)
     argv = ["sh", "-c", _APPLY, "sh", str(folder / "etcd.log"), binaries.etcdctl, *etcd]
-    for _ in range(bench.STARTS):
+    for _ in range(workbench_build.STARTS):
         try:
-            host.call(programs.run, argv, seconds=bench.START_SECONDS + bench.STOP_SECONDS, env={"ETCDCTL_API": "3"})
-        except programs.ProgramError as err:
+            host.call(
+                commands.run,
+                argv,
+                seconds=workbench_build.START_SECONDS + workbench_build.STOP_SECONDS,
+                env={"ETCDCTL_API": "3"},
+            )
+        except commands.ProgramError as err:
             log = _log(host, folder)
-            bench.fail_if_fatal(log)
+            workbench_build.fail_if_fatal(log)
             raise RequorumError(
-                f"the throwaway etcd on {host.name} {err.what}: {programs.last_line(log or err.detail)}"
+                f"the throwaway etcd on {host.name} {err.what}: {commands.last_line(log or err.detail)}"
             ) from err
         if output.SHUTTING_DOWN in _log(host, folder):
             return
-    raise bench.not_closed()
+    raise workbench_build.not_closed()
 
 
 def _log(host: Connection, folder: Path) -> str:
@@ -134,5 +141,5 @@ def _cut(mirror: Mirror, db: Path) -> int:
         file.flush()
         with bbolt.Bolt(path) as bolt:
             size = bolt.meta.size
-    mirror.host.call(programs.run, ["truncate", "-s", str(size), "--", db], seconds=_TRUNCATE_SECONDS)
+    mirror.host.call(commands.run, ["truncate", "-s", str(size), "--", db], seconds=_TRUNCATE_SECONDS)
     return size

@@ -4,15 +4,15 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from random import Random
 
-from requorum.procedures import make, replace, shutdown, startup
-from requorum.run import kinds
-from requorum.run.steptype import nothing_to_undo
+from requorum.procedures import recover, replace, shutdown, startup
+from requorum.run.engine import registry
+from requorum.run.support.step_type import nothing_to_undo
 
 HOSTS = ("node1", "node2", "node3")
 RECOVERIES = ("start-as-is", "rebuild")
 OUTLINES = {
-    "start-as-is": make.START,
-    "rebuild": make.REBUILD,
+    "start-as-is": recover.START,
+    "rebuild": recover.REBUILD,
     "replace": replace.REPLACE,
     "shutdown": shutdown.SHUTDOWN,
     "startup": startup.STARTUP,
@@ -86,7 +86,7 @@ def steps_of(command: str, pods: bool, *, undone: bool = False, hold: bool = Tru
     if command == "startup":  # after a shutdown all logs are equal, so all members start together
         order = [kind for kind in dict.fromkeys(order) if kind != "wait for a leader"]
     if undone:
-        order = [kind for kind in reversed(order) if kinds.TYPES[kind].undo is not nothing_to_undo]
+        order = [kind for kind in reversed(order) if registry.TYPES[kind].undo is not nothing_to_undo]
     return tuple(label(kind, order[:index]) for index, kind in enumerate(order))
 
 

@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterator
 from contextlib import suppress
 from dataclasses import dataclass, field
 
-from requorum.cli.commands import COMMANDS
+from requorum.cli.registry import COMMANDS
 from tests.lab.world import Child, World
 
 from . import judge

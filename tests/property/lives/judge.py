@@ -2,12 +2,12 @@
 
 from collections.abc import Iterator, Sequence
 
+from requorum.evidence.model import Piece, Survey
 from requorum.procedures import ahead
-from requorum.survey.evidence import Piece, Survey
-from requorum.verdict import values
-from requorum.verdict.basis import start_loss
-from requorum.verdict.stopped_disk import IN_FLIGHT
-from requorum.verdict.values import Source, Verdict
+from requorum.verdict import model
+from requorum.verdict.checks.stopped_disk import IN_FLIGHT
+from requorum.verdict.loss.quorum_proof import start_loss
+from requorum.verdict.model import Source, Verdict
 
 from .past import CLUSTER, Disk, Entry, Life
 from .reported import made_of, saved
@@ -20,18 +20,18 @@ def lies(life: Life, survey: Survey, verdict: Verdict) -> Iterator[str]:
     else:
         yield from _of_losses(life, verdict)
         yield from _of_seen_revision(life, verdict)
-    if verdict.kind == values.NOTHING and (life.hidden or any(one.data for one in saved(life).values())):
+    if verdict.kind == model.NOTHING and (life.hidden or any(one.data for one in saved(life).values())):
         yield "nothing is said to be usable, but a snapshot has data, or not everything was read"
 
 
 def _of_running(life: Life, survey: Survey, verdict: Verdict) -> Iterator[str]:
     """Judge a verdict on a cluster with running members."""
-    if verdict.kind in (values.START_AS_IS, values.REBUILD, values.NOTHING):
+    if verdict.kind in (model.START_AS_IS, model.REBUILD, model.NOTHING):
         yield f"{verdict.kind}, although members serve"
     answering = [life.disks[n] for n in life.running if n not in life.silent]
     served = {entry.number for disk in answering for entry in (*disk.data, *disk.log[: disk.commit])}
     revision = 1 + max(len(disk.data) for disk in answering)
-    trusted = verdict.kind in (values.HEALTHY, values.REPLACE_MEMBERS)
+    trusted = verdict.kind in (model.HEALTHY, model.REPLACE_MEMBERS)
     untouched = not (life.forgetful or life.foreign or life.skipped or life.altered or any(life.shared))
     untouched = untouched and not any(disk.put_there or disk.id for disk in life.disks.values())
     for member, (n, disk) in zip(survey.members, sorted(life.disks.items()), strict=True):

@@ -3,8 +3,9 @@
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
 
-from requorum.survey.around_values import Around, FoundFolder, FoundRun, Unread
-from requorum.survey.evidence import (
+from requorum.evidence.leftovers import Around, FoundFolder, FoundRun, Unread
+from requorum.evidence.merge_plan import Route, routes
+from requorum.evidence.model import (
     Checked,
     Comparison,
     DbEvidence,
@@ -30,8 +31,7 @@ from requorum.survey.evidence import (
     Unknown,
     VoterSet,
 )
-from requorum.survey.lineage import of_one_log
-from requorum.survey.merged import Route, routes
+from requorum.evidence.timelines import of_one_log
 
 from .past import CLUSTER, Disk, Entry, Life
 
@@ -163,7 +163,7 @@ def _with_snapshots(life: Life, snapshots: dict[SnapshotEvidence, Disk]) -> Iter
 
 
 def _untied(life: Life, members: Sequence[MemberEvidence], forks: Sequence[Fork]) -> Iterator[Comparison]:
-    """Compare the dbs whose WALs share no entry with the furthest one, as :mod:`requorum.survey.untied` does."""
+    """Compare the dbs whose WALs share no entry with the furthest one, as :mod:`requorum.survey.compare.disjoint_wals` does."""
     dbs, evidence = _sound_dbs(life), dict(zip(sorted(life.disks), members, strict=True))
     asked = [n for n in dbs if n in life.running or not life.running]
     furthest = max(asked, key=lambda n: (len(dbs[n].data), n), default=0)

@@ -10,13 +10,13 @@ from pathlib import Path
 import msgspec
 
 from requorum import errors
-from requorum.cli import following
+from requorum.cli import next_command
 from requorum.errors import RequorumError
-from requorum.procedures import inforce, replace, shutdown
-from requorum.procedures.make import make_plan
-from requorum.procedures.weaker import weaker
+from requorum.evidence.model import Comparison, LogEvidence, Unknown
+from requorum.procedures import effective_plan, replace, shutdown
+from requorum.procedures.recover import make_plan
+from requorum.procedures.regressions import weaker
 from requorum.proof import check
-from requorum.survey.evidence import Comparison, LogEvidence, Unknown
 from requorum.verdict.decide import decide
 from tests.cli import in_process
 from tests.property.lives.past import drawn
@@ -89,7 +89,7 @@ def _of_survey(survey, plans):
         "replacement": [planned(replace.replace_plan, member.name) for member in survey.members[-1:]],
         "check": _decided(check.judge(survey, verdict, None, "")),
         "against a shutdown": _decided(tuple(shutdown.objections(survey, verdict, ()))),
-        "members to start": len(following.starts(survey, verdict)),
+        "members to start": len(next_command.starts(survey, verdict)),
     }
 
 
@@ -115,7 +115,7 @@ def everything(clusters, *, reworded):
     for number, (agreed, now) in enumerate(itertools.pairwise(plans)):
         cases[f"plans {number}"] = {
             "weaker": len(weaker(agreed, now)),
-            "in force": _decided(inforce.decision(agreed, now).warning_reasons),
+            "in force": _decided(effective_plan.decision(agreed, now).warning_reasons),
         }
     for cluster in clusters:
         inventory = ("-i", cluster / "inventory.yaml")

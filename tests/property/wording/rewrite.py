@@ -12,7 +12,7 @@ import zlib
 from pathlib import Path
 
 KEPT = (
-    "cli/commands.py",
+    "cli/registry.py",
     "legacy.py",
     "etcd/output.py",
     "etcd/binaries.py",
@@ -20,7 +20,7 @@ KEPT = (
     "deployments/valuetypes.py",
     "deployments/goyaml/scalars.py",
     "deployments/envfile.py",
-    "hosts/etcdargs.py",
+    "hosts/system/etcd_cmdline.py",
 )
 """Modules that hold what other programs or earlier releases wrote, and the commands, whose headings are keys."""
 

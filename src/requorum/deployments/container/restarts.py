@@ -9,8 +9,8 @@ from pathlib import Path
 
 from requorum.deployments.container.values import Run
 from requorum.errors import RequorumError
-from requorum.hosts import programs
 from requorum.hosts.connection import Connection
+from requorum.hosts.system import commands
 from requorum.shellwords import quote
 
 REMOVE_SECONDS = 120.0
@@ -27,9 +27,9 @@ def refuse_to_wake(host: Connection, engine: str, where: str) -> None:
         return
     argv = ["systemctl", "show", "--property=SubState", "--property=Job", "docker.socket", "docker.service"]
     try:
-        states = host.call(programs.run, argv, seconds=ASK_SECONDS).out
-    except programs.ProgramError as err:
-        if isinstance(err, programs.NotFound) or "not been booted with systemd" in err.detail:
+        states = host.call(commands.run, argv, seconds=ASK_SECONDS).out
+    except commands.ProgramError as err:
+        if isinstance(err, commands.NotFound) or "not been booted with systemd" in err.detail:
             return  # without systemd nothing listens in its place
         raise RequorumError(
             f"{where}: cannot tell whether docker is stopped: {err}", hint="check `systemctl status docker` there"
@@ -53,11 +53,11 @@ def remove(host: Connection, run: Run) -> None:
     name, engine = run.last("name"), run.engine
     if not name:
         return
-    with contextlib.suppress(programs.ExitedNonZero):  # it is not there, or ended meanwhile
-        host.call(programs.run, [*engine, "stop", name], seconds=REMOVE_SECONDS)
+    with contextlib.suppress(commands.ExitedNonZero):  # it is not there, or ended meanwhile
+        host.call(commands.run, [*engine, "stop", name], seconds=REMOVE_SECONDS)
     try:
-        host.call(programs.run, [*engine, "rm", "--force", name], seconds=REMOVE_SECONDS)
-    except programs.ProgramError as err:
+        host.call(commands.run, [*engine, "rm", "--force", name], seconds=REMOVE_SECONDS)
+    except commands.ProgramError as err:
         if "no such container" not in err.detail.lower():
             raise RequorumError(
                 f"{host.name}: container {name} cannot be removed: {err}",
@@ -84,10 +84,10 @@ def _containers(host: Connection, run: Run) -> list[str]:
     """A line for each container, running or not: they may come and go between the two questions."""
     for tries_left in reversed(range(_TRIES)):
         try:
-            ids = host.call(programs.run, [*run.engine, "ps", "--all", "--quiet"], seconds=ASK_SECONDS).out.split()
+            ids = host.call(commands.run, [*run.engine, "ps", "--all", "--quiet"], seconds=ASK_SECONDS).out.split()
             argv = [*run.engine, "container", "inspect", f"--format={_TOLD}", *ids]
-            return host.call(programs.run, argv, seconds=ASK_SECONDS).out.splitlines() if ids else []
-        except programs.ProgramError as err:
+            return host.call(commands.run, argv, seconds=ASK_SECONDS).out.splitlines() if ids else []
+        except commands.ProgramError as err:
             if not tries_left or "no such container" not in err.detail.lower():
                 raise RequorumError(
                     f"{host.name}: what {run.engine[0]} may start by itself is not known: {err}",

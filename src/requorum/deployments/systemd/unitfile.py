@@ -10,10 +10,10 @@ from dataclasses import dataclass
 
 from requorum.deployments import hostfile
 from requorum.deployments.command import SHELLS
-from requorum.deployments.systemd import unitwords
+from requorum.deployments.systemd import exec_line
 from requorum.errors import RequorumError
 from requorum.hosts.connection import Connection
-from requorum.hosts.units import Unit
+from requorum.hosts.system.systemd import Unit
 
 _PREFIXES = "@-:+!|"
 _SECTION = re.compile(r"\[(.*)\]")
@@ -98,7 +98,7 @@ def where_set(lines: Sequence[Line], variable: str) -> str:
         if not line.value:
             where = ""
         try:
-            words = unitwords.split(line.value, escapes=True)
+            words = exec_line.split(line.value, escapes=True)
         except ValueError:
             continue
         if any(word.partition("=")[0] == variable for word in words):
@@ -176,7 +176,7 @@ def _words(line: str, unit: Unit) -> list[str]:
         "E": "/etc",
     }
     try:
-        words = unitwords.split(re.sub(r"(?<!\S)\\;(?!\S)", ";", line), escapes=True, keep_unknown=True)
+        words = exec_line.split(re.sub(r"(?<!\S)\\;(?!\S)", ";", line), escapes=True, keep_unknown=True)
         return [_SPECIFIER.sub(lambda match: known.get(match.group(1), _UNKNOWN), word) for word in words]
     except ValueError:
         return []

@@ -12,12 +12,12 @@ from typing import NamedTuple
 from requorum.deployments import command, envfile, hazards, hostfile, settings
 from requorum.deployments.command import Command
 from requorum.deployments.config import Hazard, MemberConfig
-from requorum.deployments.systemd import unitfile, unitwords
+from requorum.deployments.systemd import exec_line, unitfile
 from requorum.deployments.systemd.values import SystemdDeployment
 from requorum.errors import RequorumError
-from requorum.hosts import files, units
 from requorum.hosts.connection import Connection
-from requorum.hosts.units import Unit
+from requorum.hosts.system import files, systemd
+from requorum.hosts.system.systemd import Unit
 
 _SCRIPT_BYTES = 1 << 16
 
@@ -92,7 +92,7 @@ def understood(host: Connection, deployment: SystemdDeployment) -> Started:
         raise RequorumError(message, hint=hint or "set that directly in its unit or env file")
     command.refuse_container(deployment.argv, deployment.exec_at)
     variables, places, skipped = environment(host, deployment)
-    words = unitwords.expanded(deployment.argv, variables) if deployment.expands else list(deployment.argv)
+    words = exec_line.expanded(deployment.argv, variables) if deployment.expands else list(deployment.argv)
     _must_be_program(host, words[0] if words else "", deployment)
     own = command.understood(words, deployment.exec_at)
     if own.wrapped:
@@ -128,7 +128,7 @@ def environment(host: Connection, deployment: SystemdDeployment) -> Environment:
     skipped = []
     for named in deployment.env_files:
         path = named.lstrip("-")
-        optional = path != named or path in deployment.optional or units.is_for_now(Path(path))
+        optional = path != named or path in deployment.optional or systemd.is_for_now(Path(path))
         if set(path) & set("*?["):
             raise RequorumError(
                 f"{deployment.unit}: EnvironmentFile={path} names files by a pattern", hint="name each of them"
@@ -214,8 +214,8 @@ def _skipped_file(err: envfile.Rejected) -> Hazard:
 def _place_of(deployment: SystemdDeployment, started: Started, flag: str) -> str:
     """Where a flag stands: in ExecStart, or in the variable that is split into words there."""
     for word in reversed(deployment.argv):
-        if deployment.expands and unitwords.is_alone(word):
+        if deployment.expands and exec_line.is_alone(word):
             name = word[1:]
-            if flag in settings.from_flags(["", *unitwords.expanded([word], started.variables)]):
+            if flag in settings.from_flags(["", *exec_line.expanded([word], started.variables)]):
                 return f"{started.places.get(name) or deployment.unit} ({name})"
     return deployment.exec_at

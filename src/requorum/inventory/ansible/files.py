@@ -6,7 +6,7 @@ from pathlib import Path
 
 from requorum import input_files, shellwords
 from requorum.errors import UsageError
-from requorum.hosts import files
+from requorum.hosts.system import files
 from requorum.input_files import LimitError, Malformed, OverLimit
 from requorum.inventory.ansible import ini, toml, yaml
 from requorum.inventory.ansible.directories import Lister

@@ -8,7 +8,7 @@ import os
 from pathlib import Path
 
 from requorum.errors import UsageError
-from requorum.hosts import programs
+from requorum.hosts.system import commands
 from requorum.input_files import LimitError
 from requorum.inventory.ansible import files, program, settings, static
 from requorum.inventory.ansible.values import AnsibleHost, AnsibleInventory, DerivedGroups, Gaps, Reader, Vaulted
@@ -32,7 +32,7 @@ def load_with_groups(path: Path, derived: DerivedGroups, *, use_ansible: bool | 
     """Read an inventory as :func:`load` does, with the groups that a playbook adds and their variables."""
     if not os.path.exists(path):
         raise UsageError(f"{path}: there is no such inventory", hint="name an inventory file, or a folder of them")
-    executable = programs.which(program.NAME, os.environ.get("PATH", "").split(os.pathsep))
+    executable = commands.which(program.NAME, os.environ.get("PATH", "").split(os.pathsep))
     if use_ansible and executable is None:
         raise UsageError(f"{program.NAME} is not on the PATH", hint="install ansible-core, or use the built-in reader")
     configured = settings.load(os.environ, Path.cwd())

@@ -10,7 +10,7 @@ from pathlib import Path
 
 from requorum import input_files, shellwords
 from requorum.errors import UsageError
-from requorum.hosts import programs
+from requorum.hosts.system import commands
 from requorum.input_files import LimitError, OverLimit
 from requorum.inventory import limits
 from requorum.inventory.ansible import document
@@ -45,10 +45,10 @@ def read(
     hint = f"to see its output, run: {shellwords.join(argv)}"
     try:
         with _group_source(derived) as source:
-            done = programs.run([*argv, *source], seconds=SECONDS, env=env, max_bytes=limits.OUTPUT_BYTES)
-    except programs.TooMuchOutput as err:
+            done = commands.run([*argv, *source], seconds=SECONDS, env=env, max_bytes=limits.OUTPUT_BYTES)
+    except commands.TooMuchOutput as err:
         raise LimitError(f"{path}: {NAME} {err.what}", hint=input_files.LIMITS_HINT) from err
-    except programs.ProgramError as err:
+    except commands.ProgramError as err:
         complaint = " ".join(err.detail[-4000:].split())[-400:]
         raise UsageError(f"{path}: {NAME} {err.what}{f': {complaint}' if complaint else ''}", hint=hint) from err
     except OSError as err:

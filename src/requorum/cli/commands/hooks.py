@@ -1,0 +1,42 @@
+"""``requorum hooks``: run the after-recovery hooks of a finished run."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+import click
+
+from requorum import errors
+from requorum.cli import confirm, options
+
+if TYPE_CHECKING:
+    from requorum.operations.hosts import Where
+
+
+@click.command()
+@options.run
+@options.where
+@click.option("--all", "repeat", is_flag=True, help="Also run the hooks that have already succeeded.")
+@options.duration("--ready-timeout", "30s", "How long to wait for an API server (default: 30s).")
+@options.output()
+def hooks(run: str, where: Where, repeat: bool, ready_timeout: float, output: str) -> int:
+    """Run the inventory's after_recovery hooks for a finished recovery or startup, from the first that has not succeeded.
+
+    It does not ask for confirmation. Exits with 3 if a hook fails or cannot run.
+    """
+    from requorum.cli.render import common as render
+    from requorum.cli.terminal import console
+    from requorum.operations import hooks as operation
+
+    operator = confirm.operator(False, "", output)
+    done = operation.run_hooks(run, where, operator, repeat=repeat, ready_seconds=ready_timeout)
+    if options.for_programs(output):
+        render.data(done, output)
+    else:
+        table = render.table("hook", "where", "result")
+        for hook in done.hooks:
+            table.add_row(hook.name, hook.host, hook.state.replace("-", " "))
+        console.console().print(table)
+        for warning in done.warnings:
+            console.say(f"warning: {warning}")
+    return errors.DONE_WITH_WARNINGS if done.warnings else errors.DONE

@@ -1,0 +1,1 @@
+"""Write text to a terminal safely, and wrap it to fit."""

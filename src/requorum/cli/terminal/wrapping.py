@@ -1,0 +1,174 @@
+"""Break a line for a terminal so that its commands still work when they are copied.
+
+Lines break only at spaces. A command gets a line of its own, and continues after a backslash if it is wider than the terminal. A
+word that is wider than the terminal continues in the same way after a comma or a quoted space. If it has neither, it is left to
+the terminal, which copies it in one piece.
+"""
+
+import re
+from collections.abc import Iterable, Iterator, Sequence
+from dataclasses import dataclass
+
+from requorum.cli.terminal import suggestions, text
+
+SCRIPT_INDENT = "    "
+"""What a runbook's shell lines begin with."""
+_LABEL = re.compile(r"\s*(?:\$ |[a-z]+: +)")
+_SHELL_LABELS = ("$", "type:")
+"""All that follows one of these is shell."""
+_SHELL_WORD = re.compile(r"""(?:'[^']*'|"(?:\\.|[^"\\])*"|\\.|[^\s'"\\])+""", re.DOTALL)
+_CLOSING = {"`": "`", "(": ")", "'": "'"}
+
+Span = tuple[int, int]
+
+
+@dataclass(frozen=True, slots=True)
+class Row:
+    """One line on the screen: ``before``, the characters from ``start`` to ``end`` of the message, and ``after``."""
+
+    before: str
+    start: int
+    end: int
+    after: str = ""
+
+
+def message(line: str, columns: int, mark: int = 0) -> list[Row]:
+    """Lay out prose that may suggest commands. Further rows are indented by the first ``mark`` characters, if given."""
+    if text.width(line) <= columns:
+        return [Row("", 0, len(line))]
+    label = _LABEL.match(line)
+    margin = len(line) - len(line.lstrip())
+    indent = " " * min(text.width(line[:mark]) if mark else margin + (2 if label else 0), columns // 3)
+    lead = mark or (label.end() if label else margin)
+    if line[:lead].strip() in _SHELL_LABELS and (end := _end_of_code(line)):
+        return _shell_line(line, end, columns, indent + "  ", lead)
+    rows: list[Row] = []
+    position = 0
+    for command in suggestions.find(line):
+        if command.start < position:
+            continue
+        start, end = _with_delimiters(line, command.start, command.end)
+        if not rows and start == command.start <= lead:
+            rows += _command(line, (0, command.end), columns, "", indent + "  ", lead)
+        else:
+            if line[position:start].strip().startswith("#"):
+                break  # the rest is a comment
+            rows += _prose(line, (position, start), columns, indent if rows else "", indent)
+            rows += _command(line, (command.start, command.end), columns, indent + "  ", indent + "    ")
+        position = end
+    return rows + _prose(line, (position, len(line)), columns, indent if rows else "", indent)
+
+
+def script(lines: Sequence[str], columns: int) -> Iterator[list[Row]]:
+    """Lay out each line of a runbook. Indented lines are shell; those of a quoted text that spans lines stay as they are."""
+    unclosed = ""
+    for line in lines:
+        if not unclosed and not line.startswith(SCRIPT_INDENT):
+            yield message(line, columns)
+            continue
+        end = _end_of_code(unclosed + line)
+        if unclosed or end is None or text.width(line) <= columns:
+            yield [Row("", 0, len(line))]
+        else:
+            yield _shell_line(line, end, columns, SCRIPT_INDENT + "  ")
+        unclosed = f"{unclosed}{line}\n" if end is None else ""
+
+
+def is_quoted(line: str, position: int) -> bool:
+    """Return whether a position of a runbook's line is inside a quoted word."""
+    return line.startswith(SCRIPT_INDENT) and _end_of_code(line[:position]) is None and _end_of_code(line) is not None
+
+
+def _shell_line(line: str, end: int, columns: int, indent: str, lead: int = 0) -> list[Row]:
+    """Lay out the code up to ``end``, and the comment below it."""
+    rows = _command(line, (0, end), columns, "", indent, lead)
+    if not rows:
+        return _prose(line, (0, len(line)), columns, "", line[: len(line) - len(line.lstrip())])
+    return rows + _prose(line, (end, len(line)), columns, indent, indent)
+
+
+def _end_of_code(line: str) -> int | None:
+    """Return where a shell line's last word before any comment ends; None if a quote stays open."""
+    end = 0
+    for word in _SHELL_WORD.finditer(line):
+        if line[end : word.start()].strip():
+            return None
+        if word[0].startswith("#"):
+            return end
+        end = word.end()
+    return None if line[end:].strip() else end
+
+
+def _with_delimiters(line: str, start: int, end: int) -> Span:
+    """Widen a command by the brackets around it and the punctuation after it. Line breaks replace those."""
+    while start and _CLOSING.get(line[start - 1]) == line[end : end + 1]:
+        start, end = start - 1, end + 1
+    if line[end:] in (")", ")."):
+        return start, len(line)  # not worth a line of its own
+    return start, end + (line[end : end + 1] in (",", ";", ".", ":"))
+
+
+def _prose(line: str, span: Span, columns: int, first: str, indent: str) -> list[Row]:
+    words = _with_values(line, re.compile(r"\S+").finditer(line, *span), columns - len(indent) - 2)
+    if not words:
+        return []
+    if line[words[0][0]] == "#":
+        indent += "# "
+    if span[0] == 0:
+        words[0] = (0, words[0][1])
+    return _fill(line, words, columns, first, indent, "")
+
+
+def _command(line: str, span: Span, columns: int, first: str, indent: str, lead: int = 0) -> list[Row]:
+    """Lay out a command; the first ``lead`` characters of the line are its label."""
+    words = _with_values(line, _SHELL_WORD.finditer(line, max(span[0], lead), span[1]), columns - len(indent) - 2)
+    if words:
+        words[0] = (span[0], words[0][1])
+    rows = _fill(line, words, columns, first, indent, " \\")
+    return [part for row in rows for part in _split_word(line, row, columns)]
+
+
+def _with_values(line: str, matches: Iterable[re.Match[str]], room: int) -> list[Span]:
+    """Return the words, each option joined with the next word if both fit in ``room`` columns."""
+    words: list[Span] = []
+    option = False
+    for word in matches:
+        if option and not word[0].startswith("-") and text.width(line[words[-1][0] : word.end()]) <= room:
+            words[-1], option = (words[-1][0], word.end()), False
+        else:
+            words.append(word.span())
+            option = word[0].startswith("-") and "=" not in word[0]
+    return words
+
+
+def _split_word(line: str, row: Row, columns: int) -> Iterator[Row]:
+    """Continue a row that is still too wide. The rest begins in the first column: the shell must not see a space."""
+    quote, breaks = "", []
+    for token in re.compile(r"\\?.", re.DOTALL).finditer(line, row.start, row.end - 1):
+        char = token[0][-1] if quote == "'" else token[0]  # a backslash escapes nothing there
+        if char in ("'", '"') and quote in ("", char):
+            quote = "" if quote else char
+        elif char == "," or (char == " " and quote):
+            breaks.append((token.end(), quote if quote == "'" else ""))
+    while breaks and text.width(row.before + line[row.start : row.end] + row.after) > columns:
+        fitting = sum(text.width(row.before + line[row.start : end] + mark) < columns for end, mark in breaks)
+        (end, mark), *breaks = breaks[max(fitting - 1, 0) :]
+        before = row.before if fitting else row.before.lstrip()
+        yield Row(before, row.start, end, f"{mark}\\")
+        row = Row(mark, end, row.end, row.after)
+    yield row
+
+
+def _fill(line: str, words: Sequence[Span], columns: int, first: str, indent: str, continuation: str) -> list[Row]:
+    """Put as many words on each row as fit, with room for ``continuation`` on all but the last."""
+    rows: list[Row] = []
+    for start, end in words:
+        after = "" if end == words[-1][1] else continuation
+        if rows and text.width(rows[-1].before + line[rows[-1].start : end] + after) <= columns:
+            rows[-1] = Row(rows[-1].before, rows[-1].start, end, after)
+            continue
+        before = indent if rows else first
+        if text.width(before + line[start:end] + after) > columns >= text.width(line[start:end] + after):
+            before = "" if "#" not in before else "# "  # it fits only without the indentation
+        rows.append(Row(before, start, end, after))
+    return rows

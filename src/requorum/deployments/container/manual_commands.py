@@ -1,0 +1,56 @@
+"""What a person would type for a container that a unit starts. Pure."""
+
+import os
+from collections.abc import Mapping
+
+from requorum.deployments.config import MemberConfig
+from requorum.deployments.container.values import ContainerDeployment
+from requorum.deployments.systemd import manual_commands as systemd
+from requorum.shellwords import THEN, Line, line, operands
+
+
+def fence_at(deployment: ContainerDeployment) -> str:
+    """The drop-in that keeps systemd from starting its unit."""
+    return systemd.fence_at(deployment.service)
+
+
+def fence(deployment: ContainerDeployment, run: str) -> tuple[Line, ...]:
+    return (*systemd.fence(deployment.service, run), *_remove(deployment))
+
+
+def _remove(deployment: ContainerDeployment) -> tuple[Line, ...]:
+    name = deployment.run.last("name")
+    note = "its engine may start it again by itself"
+    return (line(*_engine(deployment), "rm", "--force", *operands(name), note=note),) if name else ()
+
+
+def lift(
+    deployment: ContainerDeployment,
+    run: str,
+    changes: Mapping[str, str],
+    for_now: Mapping[str, str],
+    config: MemberConfig,
+) -> tuple[Line, ...]:
+    """Where each setting stands: in the config file, in the env file, or in the container's command line."""
+    return systemd.lift(deployment.service, run, changes, for_now, config)
+
+
+def start(deployment: ContainerDeployment) -> tuple[Line, ...]:
+    return (*_remove(deployment), *systemd.start(deployment.service))
+
+
+def bring(deployment: ContainerDeployment, folder: str, _: str) -> tuple[Line, ...]:
+    engine = _engine(deployment)
+    return (
+        line("mkdir", folder, THEN, *engine, "create", "--name", "requorum-copy", *operands(deployment.image, "none")),
+        *(
+            line(*engine, "cp", f"requorum-copy:/usr/local/bin/{name}", f"{folder}/")
+            for name in ("etcd", "etcdctl", "etcdutl")
+        ),
+        line(*engine, "rm", "requorum-copy"),
+    )
+
+
+def _engine(deployment: ContainerDeployment) -> list[str]:
+    first, *rest = deployment.run.engine
+    return [os.path.basename(first), *rest]

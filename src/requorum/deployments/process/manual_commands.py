@@ -1,0 +1,44 @@
+"""What a person would type for a plain process. Pure."""
+
+from collections.abc import Mapping
+
+from requorum.deployments.config import MemberConfig
+from requorum.deployments.process.values import ProcessDeployment
+from requorum.hosts.system import files
+from requorum.shellwords import BACKGROUND, INTO, Line, Syntax, comment, line, literal_pattern
+
+
+def fence_at(deployment: ProcessDeployment) -> str:
+    """The file that keeps etcd from starting: in the place of its own."""
+    return deployment.config
+
+
+def fence(deployment: ProcessDeployment, run: str) -> tuple[Line, ...]:
+    config = deployment.config
+    locale = (
+        () if config.isascii() else ("env", "LC_ALL=C.UTF-8")
+    )  # in the C locale, pkill sees "?" for other characters
+    return (
+        line("mv", "-n", config, files.aside(deployment.config_file, run)),
+        line("echo", "fenced-by-requorum", INTO, config),
+        line(*locale, "pkill", "-TERM", "-f", "--", f"-config-file[ =]{literal_pattern(config)}( |$)"),
+        line("etcd", "--config-file", config, note="must fail"),
+    )
+
+
+def lift(
+    deployment: ProcessDeployment, run: str, changes: Mapping[str, str], _: Mapping[str, str], __: MemberConfig
+) -> tuple[Line, ...]:
+    config = deployment.config
+    return (
+        line("cp", files.aside(deployment.config_file, run), config),
+        *(comment(f"in {config}: {key}: {value}") for key, value in changes.items()),
+    )
+
+
+def start(deployment: ProcessDeployment) -> tuple[Line, ...]:
+    return (line("etcd", "--config-file", deployment.config, Syntax(">>"), deployment.log, Syntax("2>&1"), BACKGROUND),)
+
+
+def bring(_: ProcessDeployment, folder: str, version: str) -> tuple[Line, ...]:
+    return (line("mkdir", folder), line("cp", "etcd", "etcdctl", "etcdutl", f"{folder}/", note=f"version {version}"))

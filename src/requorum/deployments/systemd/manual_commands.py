@@ -1,0 +1,72 @@
+"""What a person would type for a systemd unit. Pure."""
+
+from collections.abc import Mapping
+from pathlib import Path
+
+from requorum.deployments.config import MemberConfig
+from requorum.deployments.systemd.values import SystemdDeployment
+from requorum.hosts.system import files
+from requorum.shellwords import INTO, THEN, Line, comment, line, operands
+
+RELOAD = ("systemctl", "daemon-reload")
+
+
+def systemctl(verb: str, *units: str) -> list[str]:
+    """Return the argv that applies a verb to units."""
+    return ["systemctl", verb, *operands(*units)]
+
+
+def fence_at(deployment: SystemdDeployment) -> str:
+    """The drop-in that keeps systemd from starting it."""
+    return drop_in(deployment.unit)
+
+
+def drop_in(unit: str, run: str = "") -> str:
+    """The fence of a member's unit; a run's own, of a unit that other clusters on the host need as well."""
+    return f"/etc/systemd/system/{unit}.d/90-requorum-fence{f'-{run}' if run else ''}.conf"
+
+
+def fence(deployment: SystemdDeployment, _: str) -> tuple[Line, ...]:
+    path, unit = fence_at(deployment), deployment.unit
+    return (
+        line("mkdir", "-p", Path(path).parent),
+        line("printf", r"[Unit]\nConditionPathExists=!%s\n", path, INTO, path),
+        line(*RELOAD, THEN, *systemctl("stop", unit)),
+        line(*systemctl("start", unit), THEN, *systemctl("is-active", unit), note="must say inactive"),
+    )
+
+
+def lift(
+    deployment: SystemdDeployment,
+    run: str,
+    changes: Mapping[str, str],
+    for_now: Mapping[str, str],
+    config: MemberConfig,
+) -> tuple[Line, ...]:
+    """Where each setting stands: in the config file, in the env file, or in a flag of the unit."""
+    if deployment.config:
+        file = deployment.config
+        lines = [line("cp", "-a", file, files.aside(Path(file), run))]
+        lines += [comment(f"in {file}: {key}: {value}") for key, value in changes.items()]
+    else:
+        where = deployment.env_files[-1] if deployment.env_files else f"a drop-in of {deployment.unit}"
+        flags = {setting.name: setting.where for setting in config.settings if setting.by == "flag"}
+        by_variable = {key: value for key, value in changes.items() if key not in flags}
+        lines = [line("cp", "-a", where, files.aside(Path(where), run))] if by_variable and deployment.env_files else []
+        lines += [comment(f"in {where}: {_variable(key)}={value}") for key, value in by_variable.items()]
+        lines += [comment(f"in {flags[key]}: --{key}={value}") for key, value in changes.items() if key in flags]
+    lines += [comment(f"for the first start only: {_variable(key)}={value}") for key, value in for_now.items()]
+    return (*lines, line("rm", fence_at(deployment), THEN, *RELOAD))
+
+
+def start(deployment: SystemdDeployment) -> tuple[Line, ...]:
+    unit = deployment.unit
+    return (line(*systemctl("reset-failed", unit), THEN, "systemctl", "start", "--no-block", *operands(unit)),)
+
+
+def bring(_: SystemdDeployment, folder: str, version: str) -> tuple[Line, ...]:
+    return (line("mkdir", folder), line("cp", "etcd", "etcdctl", "etcdutl", f"{folder}/", note=f"version {version}"))
+
+
+def _variable(flag: str) -> str:
+    return "ETCD_" + flag.upper().replace("-", "_")

@@ -1,0 +1,152 @@
+"""Run a hook in a process group of its own, on this machine or on a host, and end the whole group with it.
+
+A host needs only a POSIX shell and coreutils for this, so hosts with and without Python behave alike.
+"""
+
+import contextlib
+import os
+import secrets
+import select
+import signal
+import subprocess
+import time
+from collections.abc import Callable, Mapping, Sequence
+from concurrent.futures import ThreadPoolExecutor, wait
+from dataclasses import dataclass
+from typing import Literal
+
+from requorum.errors import RequorumError
+from requorum.hosts import trace
+from requorum.hosts.connection import Connection
+from requorum.hosts.credentials import masked
+from requorum.hosts.ssh import client
+from requorum.hosts.system import commands
+
+MAX_OUTPUT = 1 << 16
+"""Only this many bytes from the end of a hook's output are kept."""
+GRACE_SECONDS = 5
+"""The time between SIGTERM and SIGKILL."""
+_POLL_SECONDS = 0.05
+_ID = "REQUORUM_HOOK_ID"
+_TIMEOUT_STATUSES = (124, 128 + signal.SIGKILL)
+
+# timeout(1) leads a new process group. It stops watching when the hook itself exits, so the rest is killed here.
+# The session tag is removed because a later run waits for every process that carries one.
+_RUN = f"""unset {client.TAG}; limit=$1; shift
+[ ! -r /etc/kubernetes/admin.conf ] || export KUBECONFIG=/etc/kubernetes/admin.conf
+{{ {_ID}=$0 timeout -k {GRACE_SECONDS} "$limit" "$@" 2>&1 & group=$!; wait $group; status=$?
+kill -s KILL -- -$group; printf '\\n%s' $status; }} 2>/dev/null | tail -c {MAX_OUTPUT}"""
+_KILL = f"""for path in $(grep -lzx "{_ID}=$0" /proc/[0-9]*/environ 2>/dev/null); do
+path=${{path#/proc/}}; kill -s KILL "${{path%/*}}" 2>/dev/null; done; exit 0"""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Ended:
+    """How a hook ended. ``status`` is set if it exited, and is 128 + N after signal N. ``output`` may contain secrets."""
+
+    how: Literal["exited", "timed-out", "interrupted"]
+    status: int | None = None
+    output: str = ""
+
+
+def run_here(
+    argv: Sequence[str], env: Mapping[str, str], cwd: str, seconds: float, interrupted: Callable[[], bool]
+) -> Ended:
+    """Run a hook with the operator's environment plus ``env``; raises OSError if it cannot be started."""
+    trace.command("this machine", argv)
+    child = subprocess.Popen(
+        argv,
+        stdin=subprocess.DEVNULL,
+        stdout=subprocess.PIPE,
+        stderr=subprocess.STDOUT,
+        env={**os.environ, **env},
+        cwd=cwd,
+        start_new_session=True,
+        preexec_fn=commands.die_with_parent,
+    )
+    assert child.stdout is not None
+    output = bytearray()
+    with child:
+        try:
+            exited = _collect(child, child.stdout.fileno(), output, seconds, interrupted)
+            stopped = interrupted()
+            if not exited:
+                _signal_group(child.pid, signal.SIGTERM)
+                _collect(child, child.stdout.fileno(), output, GRACE_SECONDS, lambda: False)
+        finally:
+            _signal_group(child.pid, signal.SIGKILL)
+    text = masked(output.decode(errors="replace"), os.environ)
+    if not exited:
+        return Ended(how="interrupted" if stopped else "timed-out", output=text)
+    return Ended(how="exited", status=128 - child.returncode if child.returncode < 0 else child.returncode, output=text)
+
+
+def _has_exited(child: subprocess.Popen[bytes]) -> bool:
+    """Return whether a child has exited. If possible it is not reaped, so that its group id stays reserved."""
+    if not hasattr(os, "waitid"):  # macOS before Python 3.13
+        return child.poll() is not None
+    return os.waitid(os.P_PID, child.pid, os.WEXITED | os.WNOHANG | os.WNOWAIT) is not None
+
+
+def _collect(
+    child: subprocess.Popen[bytes], pipe: int, output: bytearray, seconds: float, interrupted: Callable[[], bool]
+) -> bool:
+    """Read a child's output until it exits; return whether it did."""
+    deadline, pipes = time.monotonic() + seconds, [pipe]
+    while True:
+        exited = _has_exited(child)
+        if select.select(pipes, [], [], 0 if exited else _POLL_SECONDS)[0]:
+            chunk = os.read(pipe, 1 << 20)  # all that a pipe can hold
+            output += chunk
+            del output[:-MAX_OUTPUT]
+            pipes = pipes if chunk else []
+        if exited or interrupted() or time.monotonic() > deadline:
+            return exited
+
+
+def _signal_group(group: int, number: signal.Signals) -> None:
+    with contextlib.suppress(OSError):
+        os.killpg(group, number)
+
+
+def run_on(
+    host: Connection, argv: Sequence[str], env: Mapping[str, str], seconds: float, interrupted: Callable[[], bool]
+) -> Ended:
+    """Run a hook on a host; raises RequorumError if its outcome is unknown. The host enforces the timeout by itself."""
+    token, began = secrets.token_hex(16), time.monotonic()
+    words = ["sh", "-c", _RUN, token, str(seconds), *argv]
+    pool = ThreadPoolExecutor(1)
+    call = pool.submit(
+        host.call, commands.run, words, seconds=seconds + 4 * GRACE_SECONDS, env={"HOME": "/root", **env}, cwd="/"
+    )
+    pool.shutdown(wait=False)
+    killed = False
+    try:
+        while not wait([call], 1 if killed else _POLL_SECONDS).done:
+            if interrupted():
+                killed = True
+                _kill_on(host, token)  # repeated, because the hook may not have started yet
+    except KeyboardInterrupt:
+        _kill_on(host, token)
+        raise
+    try:
+        output, _, last = call.result().out.rpartition("\n")
+    except commands.TimedOut:  # a process that left the group still holds the hook's output open
+        _kill_on(host, token)
+        return Ended(how="timed-out")
+    except commands.ProgramError as err:
+        raise RequorumError(f"its shell on {host.name} did not finish") from err
+    if not (last.isascii() and last.isdigit() and len(last) <= 3):
+        raise RequorumError(f"{host.name} reported no exit status")
+    status, output = int(last), output[-MAX_OUTPUT:]
+    if killed and status:
+        return Ended(how="interrupted", output=output)
+    if status in _TIMEOUT_STATUSES and time.monotonic() - began >= seconds:
+        return Ended(how="timed-out", output=output)
+    return Ended(how="exited", status=status, output=output)
+
+
+def _kill_on(host: Connection, token: str) -> None:
+    """Kill the processes of one hook, which carry its token in their environment."""
+    with contextlib.suppress(RequorumError, commands.ProgramError, OSError):
+        host.call(commands.run, ["sh", "-c", _KILL, token], seconds=GRACE_SECONDS)

@@ -1,0 +1,1 @@
+"""The shell fallback for hosts without Python."""

@@ -1,0 +1,229 @@
+"""Root shells that stay open on a host without Python, so that a script costs no login and no sudo call.
+
+A shell runs one script at a time and writes no file. A request is three lines (a random mark, the size of the input, the
+command) followed by the input. The answer is the output, the mark, the status, the end of standard error, and the mark again.
+"""
+
+import contextlib
+import io
+import secrets
+import shlex
+import threading
+import time
+from collections.abc import Callable, Iterator, Sequence
+from typing import IO, Any
+
+from requorum.errors import RequorumError
+from requorum.hosts import activity
+from requorum.hosts.rpc import codec, validation
+from requorum.hosts.rpc.client import Lost
+from requorum.hosts.ssh import client
+from requorum.hosts.ssh.client import Opener, Session
+
+OPEN_SECONDS = 120.0
+LEAST_PATIENCE_SECONDS = 0.05
+_END_SECONDS = 60.0
+_ERROR_BYTES = 1 << 16
+_ERROR_LINES = 50
+
+# The script sees only pipes of its own. So it cannot read the next request, and whatever it leaves running cannot write into the
+# next answer: the answer ends when the last writer has closed them. printf is a builtin, which keeps the mark out of /proc.
+_SERVE = f"""exec 5>&1; echo ready
+while read -r mark && read -r size && IFS= read -r line; do
+eval "set -- $(printf %b "$line")"
+report=$({{ {{ head -c "$size" | {{ (exec "$@" 2>&1 >&3 3>&- 4>&- 5>&-); echo $? >&4; cat >/dev/null; }} |
+tail -c {_ERROR_BYTES} >&4; }} 3>&1 | cat >&5; }} 4>&1)
+printf %s%s%s "$mark" "$report" "$mark"
+done"""
+
+
+class Overran(Lost):
+    """a script did not end in time, and may still be running on the host"""
+
+
+class RootShells:
+    """The open shells of one host. Calls may come from any thread.
+
+    A call that finds every shell busy waits for as long as the last one took to open, and then opens another. So a slow sudo is
+    called rarely, and a long script does not hold up the others. ``tag`` returns the value of :data:`openssh.TAG` for a script.
+    """
+
+    def __init__(self, name: str, opener: Opener, tag: Callable[[], str] = str) -> None:
+        self._name = name
+        self._opener = opener
+        self._tag = tag
+        self._changed = threading.Condition()
+        self._idle: list[Session] = []
+        self._busy: set[Session] = set()
+        self._opening = False
+        self._patience = LEAST_PATIENCE_SECONDS
+
+    def run(self, script: str, words: Sequence[str], data: bytes, seconds: float) -> tuple[int, bytes, str]:
+        """Run a script; return its status, its output and the end of its standard error.
+
+        Raises Overran after ``seconds``, Lost if the connection drops, and WireFault if the output is too large.
+        """
+        session = self._take()
+        deadline = time.monotonic() + seconds
+        timer = client.killer(session, seconds)
+        answer = None
+        try:
+            answer = self._send(session, script, words, data).rest()
+        finally:
+            timer.cancel()
+            overran = time.monotonic() >= deadline
+            self._release(session, reusable=answer is not None and not overran)
+        if answer is not None:
+            return answer
+        if overran:
+            raise Overran(f"{self._name}: a command did not end within {seconds:.0f} s", hosts=(self._name,))
+        raise self._dropped(session)
+
+    @contextlib.contextmanager
+    def read_from(self, path: str, offset: int) -> Iterator[IO[bytes]]:
+        """Stream a file's bytes from an offset on; raises RequorumError if that does not end well."""
+        session = self._take()
+        answer = None
+        try:
+            output = self._send(session, client.READ_FROM, [path, str(offset + 1)], b"")
+            with io.BufferedReader(output) as stream:
+                yield stream
+            timer = client.killer(session, _END_SECONDS)
+            try:
+                with contextlib.suppress(codec.WireFault):
+                    answer = output.rest()
+            finally:
+                timer.cancel()
+        finally:
+            self._release(session, reusable=answer is not None)
+        status, _, errors = answer or (255, b"", session.said())
+        if status:
+            raise RequorumError(f"{self._name}: the transfer ended with status {status}: {errors[-300:]}")
+
+    def prepare(self) -> None:
+        """Open a shell unless one is idle; raises Lost."""
+        self._release(self._take(), reusable=True)
+
+    def close(self) -> None:
+        """End the idle shells now, and each busy one after its script. A later call opens a new one."""
+        with self._changed:
+            idle, self._idle = self._idle, []
+            self._busy.clear()
+            self._changed.notify_all()
+        for session in idle:
+            session.end()
+
+    def _send(self, session: Session, script: str, words: Sequence[str], data: bytes) -> "_Answer":
+        mark = secrets.token_hex(16)
+        command = shlex.join(["env", f"{client.TAG}={self._tag()}", "sh", "-c", script, "sh", *words])
+        with contextlib.suppress(OSError):
+            session.stdin.write(f"{mark}\n{len(data)}\n{client.as_line(command)}\n".encode() + data)
+            session.stdin.flush()
+        return _Answer(session.stdout, mark.encode())
+
+    def _take(self) -> Session:
+        began = time.monotonic()
+        with self._changed:
+            while True:
+                while self._idle:
+                    session = self._idle.pop()
+                    if session.process.poll() is None:
+                        self._busy.add(session)
+                        return session
+                    session.end()
+                left = began + self._patience - time.monotonic()
+                if not self._opening and (left <= 0 or not self._busy):
+                    break
+                self._changed.wait(None if self._opening else left)
+            self._opening = True
+        try:
+            return self._open()
+        finally:
+            with self._changed:
+                self._opening = False
+                self._changed.notify_all()
+
+    def _open(self) -> Session:
+        began = time.monotonic()
+        session = self._opener(_SERVE, [])
+        timer = client.killer(session, OPEN_SECONDS)
+        ready = False
+        try:
+            with activity.waiting(self._name, lambda: "sudo"):
+                ready = session.stdout.readline(4096) == b"ready\n"
+        finally:
+            timer.cancel()
+            if not ready:
+                _discard(session)
+        if not ready:
+            raise self._dropped(session)
+        with self._changed:
+            self._patience = max(time.monotonic() - began, LEAST_PATIENCE_SECONDS)
+            self._busy.add(session)
+        return session
+
+    def _release(self, session: Session, *, reusable: bool) -> None:
+        with self._changed:
+            keep = reusable and session in self._busy
+            self._busy.discard(session)
+            if keep:
+                self._idle.append(session)
+            self._changed.notify_all()
+        if not keep:
+            _discard(session)
+
+    def _dropped(self, session: Session) -> Lost:
+        return Lost(f"{self._name}: the connection dropped: {session.said()[-200:]}", hosts=(self._name,))
+
+
+def _discard(session: Session) -> None:
+    session.process.kill()
+    session.end()
+
+
+class _Answer(io.RawIOBase):
+    """Reads as the script's output: up to the first mark, or to where the connection dropped."""
+
+    def __init__(self, stream: Any, mark: bytes) -> None:
+        self._stream = stream
+        self._mark = mark
+        self._received = bytearray()
+
+    def readable(self) -> bool:
+        return True
+
+    def fileno(self) -> int:
+        return int(self._stream.fileno())
+
+    def readinto(self, buffer: Any, /) -> int:
+        while (available := self._received.find(self._mark)) < 0:
+            available = len(self._received) - len(self._mark)  # the rest may be the beginning of the mark
+            if available > 0:
+                break
+            if not self._receive():
+                return 0
+        count = min(available, len(buffer))
+        buffer[:count] = self._received[:count]
+        del self._received[:count]
+        return count
+
+    def rest(self) -> tuple[int, bytes, str] | None:
+        """Return the status, the output that was not read yet, and standard error; None if the answer breaks off."""
+        received, size = self._received, len(self._mark)
+        while not (received.endswith(self._mark) and (end := received.find(self._mark)) < len(received) - size):
+            if len(received) > validation.MOST_BYTES + 2 * _ERROR_BYTES:
+                raise codec.WireFault(validation.TOO_MUCH)
+            if not self._receive():
+                return None
+        if end > validation.MOST_BYTES:
+            raise codec.WireFault(validation.TOO_MUCH)
+        status, _, errors = bytes(received[end + size : -size]).partition(b"\n")
+        if not (status.isdigit() and len(status) <= 3):
+            return None  # the script's parent was killed, so the outcome is unknown
+        lines = errors.decode(errors="replace").strip().split("\n")
+        return int(status), bytes(received[:end]), "\n".join(lines[-_ERROR_LINES:])
+
+    def _receive(self) -> bool:
+        block = self._stream.read1(1 << 20)
+        self._received += block
+        return bool(block)

@@ -1,0 +1,1 @@
+"""Reach a host through the operator's OpenSSH client."""

@@ -1,0 +1,1 @@
+"""Execute, resume and roll back a plan."""

@@ -1,0 +1,100 @@
+"""Every kind of step, by its name."""
+
+from typing import Any
+
+from requorum.procedures.model import Step, StepKind
+from requorum.run.state.journal import Journal
+from requorum.run.steps.common import (
+    begin_snapshot,
+    configure,
+    confirm,
+    copy_binaries,
+    fence,
+    finish_snapshot,
+    lock,
+    pin_images,
+    preflight,
+    resurvey,
+    set_aside,
+    start,
+    start_services,
+    stop_services,
+    unlock,
+    unpin_images,
+    verify,
+    wait_for_leader,
+)
+from requorum.run.steps.power import (
+    back_up,
+    cordon,
+    drain,
+    quiesce,
+    record_state,
+    start_etcd,
+    stop_apiservers,
+    stop_controllers,
+    stop_etcd,
+    stop_kubelets,
+    uncordon,
+    verify_startup,
+    wait_for_workloads,
+)
+from requorum.run.steps.replace import add_learner, promote, rejoin, remove_member
+from requorum.run.steps.restore import build_snapshot, copy_aside, distribute, install, stage
+from requorum.run.support.step_type import StepType
+
+_ALL: tuple[StepType[Any, Any], ...] = (
+    lock.STEP,
+    pin_images.STEP,
+    stop_services.STEP,
+    fence.STEP,
+    copy_binaries.STEP,
+    resurvey.STEP,
+    copy_aside.STEP,
+    build_snapshot.STEP,
+    stage.STEP,
+    distribute.STEP,
+    preflight.STEP,
+    confirm.STEP,
+    set_aside.STEP,
+    install.STEP,
+    remove_member.STEP,
+    add_learner.STEP,
+    configure.STEP,
+    start.STEP,
+    wait_for_leader.STEP,
+    promote.STEP,
+    verify.STEP,
+    begin_snapshot.STEP,
+    start_services.STEP,
+    finish_snapshot.STEP,
+    rejoin.STEP,
+    unpin_images.STEP,
+    unlock.STEP,
+    back_up.STEP,
+    cordon.STEP,
+    drain.STEP,
+    stop_controllers.STEP,
+    stop_apiservers.STEP,
+    stop_kubelets.STEP,
+    quiesce.STEP,
+    stop_etcd.STEP,
+    record_state.STEP,
+    start_etcd.STEP,
+    verify_startup.STEP,
+    uncordon.STEP,
+    wait_for_workloads.STEP,
+)
+TYPES: dict[StepKind, StepType[Any, Any]] = {step_type.kind: step_type for step_type in _ALL}
+
+
+def of(step: Step) -> StepType[Any, Any]:
+    """The kind that a step is of."""
+    return TYPES[step.kind]
+
+
+def data_moved(journal: Journal) -> bool:
+    """Whether a step has begun that moves a member's data, or lets its etcd write to it."""
+    return any(
+        step.id in journal.begun and of(step).moves_data for phase in journal.plan.phases for step in phase.steps
+    )

@@ -1,0 +1,97 @@
+"""List what a rollback would do on each host, from the steps that it would undo. Changes nothing."""
+
+import contextlib
+from collections.abc import Iterator
+from dataclasses import dataclass
+from typing import Literal
+
+from requorum.procedures.model import PlanHost, PlanMember, Step, host_of, images_of, parts_of
+from requorum.run.engine import registry, rollback, strays
+from requorum.run.history import data_extent
+from requorum.run.support.context import Context
+
+Verb = Literal["stop", "move", "restore", "start", "remove", "unpin", "unlock", "undo"]
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Action:
+    """One action of a rollback. ``host`` is empty for the cluster. A move or a restore renames files from ``source`` to
+    ``target``."""
+
+    host: str
+    action: Verb
+    what: str
+    source: str = ""
+    target: str = ""
+
+
+def actions(context: Context) -> tuple[Action, ...]:
+    """Return the actions on the reachable hosts, in order."""
+    journal, plan = context.journal, context.plan
+    steps = [step for _, some in rollback.pending(plan, journal) for step in some]
+    every = [
+        *(action for step in steps for action in _of_step(context, step)),
+        *_released(context),
+        *(Action(host=member.host, action="unlock", what=member.name) for member in rollback.open_members(journal)),
+    ]
+    return tuple(action for action in every if action.host not in journal.absent)
+
+
+def _released(context: Context) -> Iterator[Action]:
+    """The end of a hold that an earlier, partial rollback began."""
+    journal = context.journal
+    for member in () if strays.among(journal, journal.absent) else strays.to_release(journal):
+        with contextlib.suppress(*data_extent.UNREADABLE):
+            if member.host not in journal.absent and strays.is_held(context, member):
+                yield from _unfenced(context, member)
+
+
+def _of_step(context: Context, step: Step) -> Iterator[Action]:
+    plan = context.plan
+    host = plan.host(host_of(plan, step))
+    if step.kind in ("start services", "stop services"):
+        yield from _services(host, start=step.kind == "stop services")
+    elif step.kind == "pin images":
+        if not strays.among(context.journal, context.journal.absent):
+            yield Action(host=host.name, action="unpin", what=", ".join(images_of(plan, host)))
+    elif step.kind == "add learner":
+        yield Action(host="", action="remove", what=f"the new member {plan.replaced.name}")
+    elif step.kind == "fence":
+        yield from _unfenced(context, plan.member(step.member))
+    elif step.kind in ("configure", "move in", "set aside", "copy aside", "join anew"):
+        yield from _data(context, step, plan.member(step.member))
+    else:
+        yield Action(host=host.name, action="undo", what=registry.of(step).undoing)
+
+
+def _services(host: PlanHost, *, start: bool) -> Iterator[Action]:
+    units = [service.unit for service in host.services if service.wanted or not start]
+    if names := ", ".join([*(pod.program for pod in host.pods), *units]):
+        yield Action(host=host.name, action="start" if start else "stop", what=names)
+
+
+def _data(context: Context, step: Step, member: PlanMember) -> Iterator[Action]:
+    if step.kind == "copy aside" and not any(
+        begun.kind == "configure" and begun.member == member.name for begun in context.begun()
+    ):
+        return  # etcd never ran on the files, so they stay
+    if step.kind in ("configure", "join anew"):
+        yield Action(host=member.host, action="stop", what="etcd")
+    if step.kind in ("move in", "copy aside", "join anew") or (step.kind == "configure" and member.role == "replace"):
+        for part in parts_of(member, context.plan.run, data_extent.ROLLED_BACK):
+            what = "the current WAL" if part.log else "the current db"
+            yield Action(host=member.host, action="move", what=what, source=part.folder, target=part.kept)
+    if step.kind in ("set aside", "copy aside", "join anew"):
+        for part in parts_of(member, context.plan.run, "copy" if step.kind == "copy aside" else "old"):
+            what = "the old WAL" if part.log else "the old db"
+            yield Action(host=member.host, action="restore", what=what, source=part.kept, target=part.folder)
+
+
+def _unfenced(context: Context, member: PlanMember) -> Iterator[Action]:
+    if strays.among(context.journal, context.journal.absent):
+        yield Action(host=member.host, action="restore", what="etcd's configuration; etcd stays fenced")
+        return
+    yield Action(host=member.host, action="restore", what="etcd's configuration")
+    removed = any(step.kind == "remove member" for step in context.begun())
+    if member.was_running and not member.deployment.fenced_by and not removed:
+        yield Action(host=member.host, action="start", what="etcd")

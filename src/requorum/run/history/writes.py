@@ -1,0 +1,118 @@
+"""Count the writes that clients made on the data that a run put into service. A revision bump is not a write."""
+
+import contextlib
+from collections.abc import Sequence
+from dataclasses import dataclass
+
+from requorum.etcdfiles.raft import identity
+from requorum.evidence.model import DbEvidence
+from requorum.procedures.model import Plan
+from requorum.run.history import data_extent
+from requorum.run.history.data_extent import Holding
+from requorum.run.state.journal import Journal
+from requorum.run.steps.common import verify
+from requorum.run.steps.restore import build_snapshot
+from requorum.run.support.context import Context
+from requorum.survey.readers import data_dir
+from requorum.verdict.cluster.wal_checks import majority
+
+UNKNOWN = -1
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Count:
+    """A number of writes, or :data:`UNKNOWN`. It is not ``exact`` if it was estimated from a WAL that could not be replayed."""
+
+    writes: int = 0
+    exact: bool = True
+
+    def __str__(self) -> str:
+        if self.writes == UNKNOWN:
+            return "an unknown number of writes"
+        return f"{'' if self.exact else 'about '}{self.writes} write{'' if self.writes == 1 else 's'}"
+
+
+def cluster_id_after(journal: Journal) -> int:
+    """Return the id of the cluster that the run starts, whether or not it has been proven."""
+    plan = journal.plan
+    if proof := verify.STEP.of(journal):
+        return int(proof.cluster_id, 16)
+    if plan.kind != "rebuild":
+        return plan.cluster_id
+    members = [member for member in plan.members if member.role != "leave fenced"]
+    return identity.cluster_id(identity.member_id(member.config.peer_urls, plan.token) for member in members)
+
+
+def source_revision(journal: Journal) -> int:
+    """Return the revision of the data that the run starts from, before any bump."""
+    built = build_snapshot.STEP.of(journal, journal.plan.source_on)
+    return built.revision if built and built.revision else max(journal.plan.least_revision - journal.plan.bump, 0)
+
+
+def quorum(plan: Plan) -> int:
+    """Return a majority of the members that the run puts into service."""
+    return majority(len(plan.started) + sum(bool(member.rejoins) for member in plan.members))
+
+
+def may_have_served(context: Context) -> bool:
+    """Return whether clients can have written to data that only this run's members have."""
+    if context.plan.kind == "replace member":
+        return False  # only a learner goes: the other members hold every write
+    return any(step.kind in ("configure", "start") for step in context.begun())  # lifting a fence may start etcd
+
+
+def first_revision(context: Context) -> int:
+    """Return the revision at which the run's members started. A client may have written before the proof was taken."""
+    plan, proof = context.plan, verify.STEP.of(context.journal)
+    if not may_have_served(context) or (proof and proof.revision == plan.least_revision):
+        return plan.least_revision
+    if plan.kind == "rebuild":
+        return min(_restored_revision(context), proof.revision) if proof else _restored_revision(context)
+    if proof is None:
+        return plan.least_revision
+    copies = data_extent.kept(context, "copy", data_extent.reachable(context))
+    if len(copies) < len(plan.started) or not all(copy.whole for copy in copies):
+        return proof.revision
+    return min(proof.revision, max(plan.least_revision, *(copy.revision for copy in copies)))
+
+
+def in_service(context: Context, first: int, current: Sequence[Holding]) -> Count:
+    """Count the writes after revision ``first`` in what the members serve or have on disk."""
+    if not may_have_served(context):
+        return Count()
+    expected, started = (0, cluster_id_after(context.journal)), context.plan.started
+    return _count([held for held in current if held.member in started and held.cluster_id in expected], first)
+
+
+def set_aside(context: Context, first: int, kept: Sequence[Holding]) -> Count:
+    """Count the writes after revision ``first`` in what a rollback has set aside. Zero is returned only if it is certain."""
+    if not kept or not may_have_served(context):
+        return Count()
+    if data_extent.leading_id(kept) not in (0, cluster_id_after(context.journal)):
+        return Count(writes=UNKNOWN, exact=False)  # another cluster's revisions include its own bump
+    counted, whole = _count(kept, first), sum(held.whole for held in kept)
+    if not counted.writes and whole < min(len(kept), quorum(context.plan)):
+        return Count(writes=UNKNOWN, exact=False)
+    if context.plan.kind == "start as is" and 0 <= counted.writes < context.journal.discarded:
+        return Count(writes=context.journal.discarded)  # counted while the copies still showed the first revision
+    return counted
+
+
+def _count(held: Sequence[Holding], first: int) -> Count:
+    newest = max(held, key=lambda holding: (holding.revision, holding.exact), default=None)
+    if newest is None or not newest.revision:
+        return Count(writes=UNKNOWN, exact=False)
+    return Count(writes=max(newest.revision - first, 0), exact=newest.exact)
+
+
+def _restored_revision(context: Context) -> int:
+    """etcdutl bumps the revision of the last record, which is below the db's if that was compacted at its very end."""
+    plan = context.plan
+    builder = next((member for member in data_extent.reachable(context) if member.name == plan.source_on), None)
+    if plan.bump and builder is not None:
+        path = str(context.work(builder) / "source.db")
+        with contextlib.suppress(*data_extent.UNREADABLE):
+            db = context.host(builder).call(data_dir.read_snapshot, path, builder.host, in_full=False).db
+            if isinstance(db, DbEvidence) and db.sound:
+                return db.last_revision + plan.bump
+    return source_revision(context.journal) + plan.bump

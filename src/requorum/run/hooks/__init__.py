@@ -1,0 +1,1 @@
+"""The environment, journal and preconditions of after-recovery hooks."""

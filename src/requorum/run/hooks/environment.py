@@ -1,0 +1,59 @@
+"""The facts of a run, as the environment variables of its hooks.
+
+``REQUORUM_COMMAND_OPTION`` sets an option of the CLI, and a hook may call requorum. No command is named ``hook``, so the
+prefix here sets nothing.
+"""
+
+import re
+
+from requorum.reasons import reasons_of
+from requorum.run.state.journal import Journal
+from requorum.run.steps.common import verify
+from requorum.run.steps.power import verify_startup
+from requorum.warning_codes import WarningCode
+
+PREFIX = "REQUORUM_HOOK_"
+MARKER = f"{PREFIX}RUN"
+"""Set in every process that a hook starts."""
+_UNSAFE = re.compile(r"[^A-Za-z0-9._:/+@-]")
+_MAX_LENGTH = 200
+_UNCOUNTED: tuple[WarningCode, ...] = (
+    "loss-unproven",
+    "divergent-writes-lost",
+    "seen-revision-lost",
+    "v2-keys-dropped",
+)
+"""Warnings about writes that a plan's bound may not include."""
+
+
+def environment(journal: Journal, hook: str) -> dict[str, str]:
+    """Return the variables; one that is unknown is empty. Hosts supply some of the values, so all are sanitized."""
+    plan = journal.plan
+    back = verify_startup.STEP.of(journal)
+    proof = back.proof if back else verify.STEP.of(journal)
+    loss, lost_max = _loss(journal)
+    facts = {
+        "NAME": hook,
+        "RUN": plan.run,
+        "KIND": plan.kind.replace(" ", "-"),
+        "CLUSTER": plan.cluster.rpartition("-")[0],
+        "CLUSTER_ID": proof.cluster_id if proof else "",
+        "REVISION": proof.revision if proof else "",
+        "BUMP": plan.bump,
+        "SOURCE": plan.source.id if plan.source else "",
+        "LOSS": loss,
+        "LOST_MAX": lost_max,
+    }
+    return {PREFIX + name: _UNSAFE.sub("_", str(value))[:_MAX_LENGTH] for name, value in facts.items()}
+
+
+def _loss(journal: Journal) -> tuple[str, str]:
+    """Return the kind of loss and its upper bound in writes. The bound is given only if it is proven."""
+    plan = journal.plan
+    if plan.switches:
+        return "", ""  # a startup computes no loss, and may follow a recovery that had one
+    # A rollback's count can be an estimate, so it is not added to a proven bound.
+    uncounted = plan.rolled_back_writes or any(reason.code in _UNCOUNTED for reason in reasons_of(plan))
+    if uncounted or plan.loss_at_most < 0 or plan.unproven or (plan.source and plan.source.loss.unproven):
+        return "unknown", ""
+    return "bounded" if plan.loss_at_most else "none", str(plan.loss_at_most)

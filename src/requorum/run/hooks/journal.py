@@ -1,0 +1,104 @@
+"""Journal the hooks of a run, and keep their output apart from the journal.
+
+These lines are written and read only on the operator's machine: a host could otherwise have a hook skipped. They hold a hook's
+name and a digest of its command, never the command or its output.
+"""
+
+import contextlib
+import json
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+from requorum.hosts.system import files
+from requorum.inventory.hooks import Hook
+from requorum.run.state.journal import FINISHED, Journal
+from requorum.state import key_of
+
+BEGIN, END = "hook begin", "hook end"
+SUCCEEDED = "succeeded"
+
+
+def begin(journal: Journal, hook: Hook, host: str) -> None:
+    """Record that a hook starts; raises RequorumError if the journal cannot be written."""
+    journal.write(BEGIN, here_only=True, hook=hook.name, digest=_digest(hook), host=host)
+
+
+def end(journal: Journal, hook: Hook, state: str, status: int | None) -> None:
+    """Record how a hook ended; raises RequorumError if the journal cannot be written."""
+    journal.write(END, here_only=True, hook=hook.name, digest=_digest(hook), state=state, status=status)
+
+
+def has_succeeded(journal: Journal, hook: Hook) -> bool:
+    """Return whether the last attempt of a hook succeeded, with the command and the place that it has now."""
+    return _successes(journal).get(hook.name) == _digest(hook)
+
+
+def pending(journal: Journal) -> tuple[str, ...]:
+    """Return the names of the hooks in the run's plan that have not succeeded from this machine."""
+    succeeded = _successes(journal)
+    return tuple(hook.name for hook in journal.plan.hooks if hook.name not in succeeded)
+
+
+def due(journal: Journal) -> set[str]:
+    """Return the hooks that this machine has tried, and those of the plan if it finished the run or tried any.
+
+    Of a run that another machine finished, this one cannot tell whether its hooks ran.
+    """
+    lines = list(_lines(journal))
+    tried = {str(line.get("hook")) for line in lines if line.get("event") == BEGIN}
+    if tried or any(line.get("event") == FINISHED for line in lines):
+        return tried | {hook.name for hook in journal.plan.hooks}
+    return set()
+
+
+def left(journal: Journal) -> set[str]:
+    """Return the hooks that are :func:`due` and have not succeeded."""
+    return due(journal) - set(_successes(journal))
+
+
+def _successes(journal: Journal) -> dict[str, str]:
+    """Return the digest of each hook whose last attempt succeeded, by name."""
+    digests: dict[str, str] = {}
+    for line in _lines(journal):
+        with contextlib.suppress(LookupError, TypeError):
+            if line["event"] == BEGIN:
+                digests.pop(line["hook"], None)
+            elif line["event"] == END and line["state"] == SUCCEEDED:
+                digests[line["hook"]] = line["digest"]
+    return digests
+
+
+def _lines(journal: Journal) -> Iterator[dict[str, Any]]:
+    """Yield the readable lines that this machine wrote."""
+    with contextlib.suppress(OSError):
+        for raw in files.read_file(journal.path).splitlines():
+            with contextlib.suppress(ValueError):
+                if isinstance(line := json.loads(raw), dict):
+                    yield line
+
+
+def _digest(hook: Hook) -> str:
+    return key_of(hook.run_on, *hook.command)
+
+
+def keep_output(journal: Journal, hook: Hook, output: str) -> str:
+    """Replace the private file with a hook's output; return its path, or "" if there is no output or no space."""
+    path = _output_folder(journal) / f"{hook.name}.log"
+    shown = "".join(char if char.isprintable() or char in "\n\t" else "\ufffd" for char in output)  # safe to cat
+    with contextlib.suppress(OSError):
+        path.unlink(missing_ok=True)
+        if output:
+            files.make_dir(path.parent)
+            files.write_durably(path, shown.encode())
+            return str(path)
+    return ""
+
+
+def remove_output(journal: Journal) -> None:
+    """Delete the output of all hooks, which may contain secrets."""
+    files.remove_made(_output_folder(journal))
+
+
+def _output_folder(journal: Journal) -> Path:
+    return journal.folder / "hook-output"

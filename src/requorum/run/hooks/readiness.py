@@ -1,0 +1,84 @@
+"""Tell whether a cluster is ready for its hooks: its API servers are ready or, without Kubernetes, etcd answers."""
+
+import os
+from dataclasses import dataclass
+
+from requorum.deployments import controlplane, settings
+from requorum.errors import RequorumError
+from requorum.hosts.connection import Connection, Connections
+from requorum.hosts.parallel import at_once
+from requorum.hosts.system import net, processes, systemd
+from requorum.procedures.model import PlanHost
+from requorum.run.state.journal import Journal
+
+API_SERVER = controlplane.PROGRAMS[0]
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Readiness:
+    """``obstacle`` is why hooks must wait, or empty. ``ready`` are the hosts whose API server is ready."""
+
+    obstacle: str = ""
+    ready: tuple[str, ...] = ()
+
+
+def look(journal: Journal, connections: Connections, *, need_all: bool) -> Readiness:
+    """Probe once. One ready API server is enough unless ``need_all``.
+
+    Even then, hosts that do not answer or whose member stays fenced are not waited for: they stay down until they are replaced.
+    """
+    plan = journal.plan
+    reachable = set(connections.names()) - journal.absent.keys()
+    servers = [host for host in plan.hosts if _has_server(host)]
+    if not servers:
+        members = [member for member in plan.started if member.host in reachable]
+        answers = at_once(lambda member: _listens(connections[member.host], member.config.endpoint), members)
+        return Readiness(obstacle="" if any(answers) else "no etcd member answers")
+    asked = [host for host in servers if host.name in reachable]
+    answered = at_once(lambda host: _why_not_ready(connections[host.name], host), asked)
+    faults = {host.name: why for host, why in zip(asked, answered, strict=True) if why}
+    ready = tuple(host.name for host in asked if host.name not in faults)
+    down = {member.host for member in plan.members if member not in plan.started and not member.rejoins}
+    blocking = [name for name in faults if not ready or (need_all and name not in down)]
+    if blocking:
+        return Readiness(
+            obstacle="; ".join(f"the API server on {name} is not ready: {faults[name]}" for name in blocking)
+        )
+    return Readiness(obstacle="" if ready else "no host with an API server answers", ready=ready)
+
+
+def _has_server(host: PlanHost) -> bool:
+    services, pods = host.running([API_SERVER])
+    return bool(pods) or any(service.wanted for service in services)
+
+
+def _listens(connection: Connection, url: str) -> bool:
+    try:
+        return connection.call(net.answers, url)
+    except (RequorumError, OSError):
+        return False
+
+
+def _why_not_ready(connection: Connection, host: PlanHost) -> str:
+    services, pods = host.running([API_SERVER])
+    try:
+        if pods:
+            return connection.call(net.ready, controlplane.ready_url(connection, pods[0]))
+        (unit,) = connection.call(systemd.show, [services[0].unit])
+        if unit.active != "active":
+            return f"{unit.name} is {unit.active}"
+        url = _ready_url_of_process(connection)
+        return connection.call(net.ready, url) if url else ""
+    except (RequorumError, OSError) as err:
+        return str(err)
+
+
+def _ready_url_of_process(connection: Connection) -> str:
+    """Return the /readyz URL of an API server that a unit runs; empty if no such process is in the host's network."""
+    for command in connection.call(processes.commands):
+        if command.on_host and os.path.basename(command.words[0]) == API_SERVER:
+            flags = settings.from_flags(command.words)
+            address = flags.get("bind-address", "")
+            address = "127.0.0.1" if not address.strip("0.:") else f"[{address}]" if ":" in address else address
+            return f"https://{address}:{flags.get('secure-port') or '6443'}/readyz"
+    return ""

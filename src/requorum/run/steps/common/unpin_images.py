@@ -1,0 +1,42 @@
+"""Leave the images to kubelet again, now that their pods are back."""
+
+from dataclasses import dataclass
+
+from requorum.deployments import kinds
+from requorum.deployments.staticpod.manual_commands import CTR
+from requorum.hosts.system import image_pins
+from requorum.procedures.model import Plan, PlanHost, images_of
+from requorum.run.steps.common import pin_images
+from requorum.run.support.context import Context
+from requorum.run.support.step_type import StepType
+from requorum.shellwords import Line, line, operands
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Unpinned:
+    """``kept``: the pins stay until ``requorum cleanup``."""
+
+    kept: bool
+
+
+def by_hand(plan: Plan, host: PlanHost) -> tuple[Line, ...]:
+    return tuple(
+        line(*CTR, "images", "label", *operands(image, f"{image_pins.PIN}=")) for image in images_of(plan, host)
+    )
+
+
+def do(context: Context, host: PlanHost) -> Unpinned:
+    """Not where a member stays fenced: kubelet runs without it until it is replaced, which may be days away."""
+    deployments = [member.deployment for member in context.members if member.host == host.name]
+    if any(kinds.of(deployment).fenced_by(context.connections[host.name], deployment) for deployment in deployments):
+        return Unpinned(kept=True)
+    return Unpinned(kept=not pin_images.release(context, host))
+
+
+STEP = StepType(
+    kind="unpin images",
+    does="leaves the images to kubelet again, now that their pods are back",
+    by_hand=by_hand,
+    do=do,
+    result=Unpinned,
+)

@@ -1,0 +1,81 @@
+"""Before a shutdown: a snapshot through a voter that serves, read in full, and the same bytes on every member's host."""
+
+from pathlib import Path
+
+from requorum.errors import RequorumError
+from requorum.evidence.model import SHUTDOWN, Checked, DbEvidence
+from requorum.hosts.system import files
+from requorum.procedures.model import Plan, PlanMember
+from requorum.procedures.shutdown import SNAPSHOTS_KEPT
+from requorum.proof import prove
+from requorum.reasons import Reason, add_warnings
+from requorum.run.steps.common import begin_snapshot
+from requorum.run.steps.restore import distribute
+from requorum.run.support import power
+from requorum.run.support.context import Context
+from requorum.run.support.manual_commands import below, ctl
+from requorum.run.support.power import Outcome
+from requorum.run.support.step_type import StepType
+from requorum.shellwords import Line, line, quote
+from requorum.survey.readers import data_dir
+
+NAME = "shutdown.db"
+
+
+def by_hand(plan: Plan, _: None) -> tuple[Line, ...]:
+    path = below(plan, plan.speaker, NAME)
+    return (
+        line(*ctl((plan.speaker,)), "snapshot", "save", path),
+        line("etcdutl", "snapshot", "status", path, note="then copy it to every host"),
+    )
+
+
+def do(context: Context, _: None) -> Outcome:
+    """Returns where it lies, as ``HOST:PATH``."""
+    return power.optional(
+        context,
+        Reason(code="snapshot-not-saved", text="no snapshot was put on the hosts"),
+        lambda: _everywhere(context),
+        share=0.6,
+    )
+
+
+def _everywhere(context: Context) -> Outcome:
+    owner = context.plan.speaker
+    host, path = context.host(owner), context.work(owner) / NAME
+    prove.wait_healthy(context.asked_of(owner), context.dead)
+    begin_snapshot.save(context, path)
+    db = host.call(data_dir.read_snapshot, str(path), owner.host, in_full=True).db
+    if not isinstance(db, DbEvidence) or not db.sound:
+        raise RequorumError(
+            f"the snapshot that {owner.name} gave is damaged", hint=f"requorum inspect {quote(path)} shows how"
+        )
+    copies = [(member, str(context.work(member) / NAME)) for member in context.members]
+    distribute.send(
+        context, owner, str(path), [copy for copy in copies if copy[0] != owner], host.call(files.sha256_of, path)
+    )
+    result = Outcome(
+        done=tuple(f"{member.host}:{copy}" for member, copy in copies),
+    )
+    if isinstance(db.checked, Checked):
+        return result
+    text = f"the snapshot was not read in full on {owner.host}"
+    return add_warnings(result, Reason(code="snapshot-not-verified", subject=owner.host, text=text))
+
+
+def prune(context: Context, member: PlanMember) -> None:
+    """Remove the snapshots of all but the last shutdowns: one each night would fill etcd's own disk."""
+    host, work = context.host(member), Path(member.place.work)
+    runs = [name for name in host.call(files.names_in, work) if name.endswith(SHUTDOWN) and name != context.plan.run]
+    earlier = [path for run in runs if host.call(files.there, path := work / run / NAME)]
+    for path in earlier[: 1 - SNAPSHOTS_KEPT]:
+        host.call(files.remove_made, path)
+
+
+STEP = StepType(
+    kind="back up",
+    does="saves a snapshot, reads it in full, and puts it on every member's host",
+    by_hand=by_hand,
+    do=do,
+    result=Outcome,
+)

@@ -1,0 +1,96 @@
+"""Now that etcd has stopped: read every disk in full, and write down what it holds."""
+
+from pathlib import Path
+
+import anyio.from_thread
+
+from requorum.evidence.model import Survey
+from requorum.evidence.shutdown_record import PowerOff
+from requorum.hosts.connection import Here
+from requorum.hosts.parallel import at_once
+from requorum.procedures import shutdown
+from requorum.procedures.model import Plan
+from requorum.reasons import Reason, reasons_of
+from requorum.run.state import journal as journals
+from requorum.run.steps.common import resurvey
+from requorum.run.steps.power import back_up, cordon, quiesce
+from requorum.run.support import power
+from requorum.run.support.context import Context
+from requorum.run.support.step_type import StepType
+from requorum.shellwords import Line, line
+from requorum.survey.member import shutdown_record
+from requorum.verdict.cluster.shutdown_record import disk_of
+from requorum.verdict.cluster.wal_checks import runs_now
+from requorum.verdict.decide import decide
+
+ELSEWHERE = Path("/var/lib/requorum")
+"""Where a host without a member keeps its copy."""
+_UNRELATED_TO_DATA = ("rollout-in-progress", "nodes-not-in-inventory", "worker-unreachable")
+
+
+def by_hand(_: Plan, __: None) -> tuple[Line, ...]:
+    return (line("requorum", "survey", "--verify", note="all logs end at one entry, and the verdict is: start as is"),)
+
+
+def do(context: Context, _: None) -> PowerOff:
+    """Raises RequorumError where an etcd runs again."""
+    plan = context.plan
+    survey = anyio.from_thread.run(resurvey.survey_again, plan, context.connections, context.programs)
+    resurvey.gate_silent(survey)
+    if running := [member.name for member in survey.members if runs_now(member)]:
+        raise power.restarted(running)
+    at_once(lambda member: power.gate_restart(context.host(member), plan, member, context.deadline), context.members)
+    made = shutdown.in_place_of(plan.power.certificate, _certificate(context, survey), survey)
+    shutdown_record.write(Here(), context.journal.folder / shutdown_record.NAME, made)
+    at_once(
+        lambda member: shutdown_record.keep(context.host(member), member.place, member.config, made), context.members
+    )
+    others = {host.name for host in plan.hosts if host.pods or host.services} - {member.host for member in plan.members}
+    for name in others - context.journal.left_out.keys():
+        shutdown_record.write(context.connections[name], ELSEWHERE / f"{plan.cluster}-{shutdown_record.NAME}", made)
+    if made.snapshots and not made.doubts and all(map(_allows_pruning, reasons_of(plan))):
+        at_once(lambda member: back_up.prune(context, member), context.members)
+    return made
+
+
+def _allows_pruning(warning: Reason) -> bool:
+    """Return whether a warning casts no doubt on the new snapshot. Some clusters get such a warning at every shutdown."""
+    return warning.code in _UNRELATED_TO_DATA or (warning.code, warning.subject) == ("upgrade-in-progress", "kubelet")
+
+
+def _certificate(context: Context, survey: Survey) -> PowerOff:
+    plan, journal = context.plan, context.journal
+    disks = tuple(disk for member in survey.members if (disk := disk_of(member)))
+    term, index = max(((disk.term, disk.index) for disk in disks), default=(0, 0))
+    settled, nodes = quiesce.STEP.of(journal) or quiesce.Settled(), cordon.STEP.of(journal) or power.Outcome()
+    return PowerOff(
+        cluster=plan.cluster,
+        cluster_id=plan.cluster_id,
+        run=plan.run,
+        serial=plan.power.serial,
+        at=survey.at,
+        by=journals.operator_here(),
+        term=term,
+        index=index,
+        revision=max((disk.revision for disk in disks), default=0),
+        hash=settled.hash,
+        hash_revision=settled.revision,
+        compacted=settled.compacted,
+        disks=disks,
+        cordoned=nodes.done,
+        cordoned_before=nodes.left,
+        stopped=shutdown.stopped_by(plan),
+        snapshots=(back_up.STEP.of(journal) or power.Outcome()).done,
+        held=plan.power.hold or all(member.deployment.fenced_by for member in plan.members),
+        doubts=tuple(shutdown.doubts(survey, decide(survey))),
+    )
+
+
+STEP = StepType(
+    kind="certify",
+    does="reads every disk in full, and keeps the power-off certificate on every host and on this machine",
+    by_hand=by_hand,
+    do=do,
+    result=PowerOff,
+    again="always",
+)

@@ -1,0 +1,27 @@
+"""Stop the API server on a host, until the next boot."""
+
+from requorum.procedures.model import Plan, PlanHost
+from requorum.procedures.shutdown import API_SERVERS
+from requorum.run.support import power
+from requorum.run.support.context import Context
+from requorum.run.support.step_type import StepType
+from requorum.shellwords import Line
+
+
+def by_hand(_: Plan, host: PlanHost) -> tuple[Line, ...]:
+    return power.stop_by_hand(host, API_SERVERS)
+
+
+def do(context: Context, host: PlanHost) -> power.Outcome:
+    """After this, Kubernetes writes nothing more."""
+    return power.stop_programs(context.connections[host.name], host, API_SERVERS)
+
+
+STEP = StepType(
+    kind="stop apiservers",
+    does="stops the API server on a host",
+    by_hand=by_hand,
+    do=do,
+    result=power.Outcome,
+    again="always",
+)

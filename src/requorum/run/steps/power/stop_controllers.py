@@ -1,0 +1,27 @@
+"""Stop controller-manager and scheduler on a host, until the next boot."""
+
+from requorum.procedures.model import Plan, PlanHost
+from requorum.procedures.shutdown import CONTROLLERS
+from requorum.run.support import power
+from requorum.run.support.context import Context
+from requorum.run.support.step_type import StepType
+from requorum.shellwords import Line
+
+
+def by_hand(_: Plan, host: PlanHost) -> tuple[Line, ...]:
+    return power.stop_by_hand(host, CONTROLLERS)
+
+
+def do(context: Context, host: PlanHost) -> power.Outcome:
+    """They go first: they would take nodes that fall silent for lost, and move their pods."""
+    return power.stop_programs(context.connections[host.name], host, CONTROLLERS)
+
+
+STEP = StepType(
+    kind="stop controllers",
+    does="stops controller-manager and scheduler on a host",
+    by_hand=by_hand,
+    do=do,
+    result=power.Outcome,
+    again="always",
+)

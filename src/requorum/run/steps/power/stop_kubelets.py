@@ -1,0 +1,22 @@
+"""Stop kubelet on a host, until the next boot."""
+
+from requorum.procedures.model import Plan, PlanHost
+from requorum.procedures.shutdown import KUBELETS
+from requorum.run.support import power
+from requorum.run.support.context import Context
+from requorum.run.support.step_type import StepType
+from requorum.shellwords import Line
+
+
+def by_hand(_: Plan, host: PlanHost) -> tuple[Line, ...]:
+    return power.stop_by_hand(host, KUBELETS)
+
+
+def do(context: Context, host: PlanHost) -> power.Outcome:
+    """Its pods run on. Workers keep theirs, for the graceful shutdown of the node."""
+    return power.stop_programs(context.connections[host.name], host, KUBELETS)
+
+
+STEP = StepType(
+    kind="stop kubelets", does="stops kubelet on a host", by_hand=by_hand, do=do, result=power.Outcome, again="always"
+)

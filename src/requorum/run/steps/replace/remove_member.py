@@ -1,0 +1,40 @@
+"""Remove the broken member from its cluster."""
+
+from dataclasses import dataclass
+
+from requorum.procedures.model import Plan
+from requorum.run.support import live_guard, member_api
+from requorum.run.support.context import Context
+from requorum.run.support.manual_commands import ctl
+from requorum.run.support.step_type import StepType
+from requorum.shellwords import Line, line
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Removed:
+    """The id, in hexadecimal."""
+
+    removed: str
+
+
+def by_hand(plan: Plan, _: None) -> tuple[Line, ...]:
+    return (line(*ctl((plan.speaker,)), "member", "remove", f"{plan.replaces:x}"),)
+
+
+def do(context: Context, _: None) -> Removed:
+    """Remove the broken member by its id."""
+    wanted = context.plan.replaces
+    listed = member_api.listed(context)
+    live_guard.refuse_answering(context.plan, listed, [context.host(member) for member in member_api.keeping(context)])
+    if any(peer.id == wanted for peer in listed):
+        member_api.change(context, "member", "remove", f"{wanted:x}")
+    return Removed(removed=f"{wanted:x}")
+
+
+STEP = StepType(
+    kind="remove member",
+    does="removes the broken member from the cluster, by its id",
+    by_hand=by_hand,
+    do=do,
+    result=Removed,
+)

@@ -1,0 +1,1 @@
+"""The steps that preserve, rebuild and install data."""

@@ -1,0 +1,60 @@
+"""Find and remove the fences that a finished run left on a host, because the host was down when the run ended."""
+
+import contextlib
+from collections.abc import Callable, Iterable, Sequence
+from pathlib import Path
+
+from requorum.deployments import controlplane
+from requorum.deployments.run_names import is_power_run
+from requorum.errors import RequorumError
+from requorum.evidence.model import ControlPod, Place, Service, Survey
+from requorum.hosts.connection import Connection, Connections
+from requorum.hosts.system import systemd
+from requorum.run.state import journal, lock, takeover, traces
+from requorum.survey import gather
+
+IsFinished = Callable[[str], bool]
+
+
+def finished_on(connections: Connections, places: Sequence[tuple[str, Place]]) -> IsFinished:
+    """Return a test of whether a recovery or replacement has finished, according to most of the members at ``places``.
+
+    A run of another cluster on the same hosts is unknown to them, so its fences are never taken for leftovers.
+    """
+
+    return lambda run: not is_power_run(run) and takeover.state_by_vote(connections, places, run) == journal.FINISHED
+
+
+def finished_in(survey: Survey, connections: Connections) -> IsFinished:
+    """Return :func:`finished_on` for the members of a survey."""
+    return finished_on(connections, traces.places(survey))
+
+
+def runs_fencing(fenced: Iterable[Service | ControlPod], is_finished: IsFinished) -> list[str]:
+    """Return the finished runs that still fence any of these units and pods."""
+    return sorted(filter(is_finished, {run for program in fenced for run in program.fences}))
+
+
+def release(connection: Connection, is_finished: IsFinished) -> list[str]:
+    """Remove finished runs' fences from kubelet and the control plane, start what ran before, and return its names.
+
+    The run would have done this on every host, whether or not its etcd member serves. etcd's own fence stays.
+    """
+    services, pods = gather.services_of(connection), gather.pods_of(connection)
+    runs = runs_fencing([*services, *pods], is_finished)
+    services = tuple(service for service in services if set(runs) & set(service.fences))
+    pods = tuple(pod for pod in pods if set(runs) & set(pod.fences))
+    for run in runs:
+        controlplane.give_back(connection, pods, run)
+    if services:
+        connection.call(systemd.unfence, [service.unit for service in services], runs)
+        connection.call(systemd.start, [service.unit for service in reversed(services) if service.wanted], wait=False)
+    return [*(service.unit.removesuffix(".service") for service in services), *(pod.program for pod in pods)]
+
+
+def stale_lock(connection: Connection, place: Place, is_finished: IsFinished) -> str:
+    """Return the finished run that still holds a member's lock, or an empty string."""
+    run = ""
+    with contextlib.suppress(RequorumError):  # whoever needs an unreadable lock reports it
+        run = lock.read_at(connection, Path(place.work, "lock.json")).get("run", "")
+    return run if is_finished(run) else ""

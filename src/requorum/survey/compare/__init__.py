@@ -1,0 +1,1 @@
+"""Compare the members' dbs and WALs with each other."""

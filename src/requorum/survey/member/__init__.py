@@ -1,0 +1,1 @@
+"""Collect one member's evidence from the operator's machine."""

@@ -1,0 +1,95 @@
+"""Send a request to a running member. Every etcdctl call against a member passes through here.
+
+A request is first sent with the member's own TLS files, and is repeated with the operator's credentials only if etcd denies it.
+A password login needs quorum, adds a raft entry and is not served by a learner, so it must not be the first choice. This order
+also keeps the credentials from clusters that do not ask for them.
+"""
+
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass, replace
+from typing import Any, TypeVar
+
+from requorum.deployments.config import MemberConfig
+from requorum.errors import RequorumError
+from requorum.etcd import client, output
+from requorum.etcd.binaries import Binaries
+from requorum.hosts.connection import Connection
+from requorum.hosts.credentials import Credentials
+from requorum.hosts.system import commands
+
+T = TypeVar("T")
+
+CALL_SECONDS = 10.0
+CREDENTIALS_HINT = (
+    "supply the credentials of an etcd user with the root role: --etcd-password-file FILE, --ask-etcd-pass, or "
+    "--etcd-cert FILE with --etcd-key FILE"
+)
+
+
+class Denied(RequorumError):
+    """failed: authentication is enabled, and the credentials are missing or were rejected"""
+
+    default_code = "auth-enabled"
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Endpoint:
+    """A member that is queried on its own host, with the TLS files of that host."""
+
+    host: Connection
+    tools: Binaries
+    config: MemberConfig
+
+    @property
+    def name(self) -> str:
+        """The member's name."""
+        return self.config.name
+
+    @property
+    def flags(self) -> list[str]:
+        """etcdctl's flags."""
+        return client.client_flags(self.config.endpoint, self.config.ca, self.config.cert, self.config.key)
+
+    def json(self, words: Sequence[str], seconds: float = CALL_SECONDS, *, log_in: bool = True) -> Any:
+        """Return etcdctl's JSON output; raises Denied or ProgramError. Without ``log_in``, no credentials are tried."""
+        return self.call(client.ctl_json, list(words), seconds=seconds, log_in=log_in)
+
+    def text(self, words: Sequence[str], seconds: float = CALL_SECONDS) -> str:
+        """Return etcdctl's plain output; raises Denied or ProgramError."""
+        return self.call(client.ctl, list(words), seconds=seconds)
+
+    def call(self, function: Callable[..., T], *args: object, log_in: bool = True, **options: object) -> T:
+        """Run ``function(binaries, flags, *args, login=..., **options)`` on the host; raises Denied or ProgramError."""
+        login = self.host.credentials if log_in else None
+        try:
+            return self.host.call(function, self.tools, self.flags, *args, **options)
+        except commands.ProgramError as err:
+            if not output.denial(err.detail):
+                raise
+            if login is None:
+                text = f"authentication is enabled, and {self.name} denies the request without credentials"
+                raise Denied(text, hint=CREDENTIALS_HINT) from err
+        if self.host.local:
+            login = replace(login, pem="")
+        try:
+            return self.host.call(function, self.tools, self.flags, *args, login=login, **options)
+        except commands.ProgramError as err:
+            reason = output.denial(err.detail) or self._certificate_fault(login)
+            if not reason:
+                raise
+            text = f"authentication is enabled, and {self.name} denies the request with {login.label}: {reason}"
+            raise Denied(text, hint=CREDENTIALS_HINT, code="auth-failed") from err
+
+    def _certificate_fault(self, login: Credentials) -> str:
+        """Return why the operator's certificate cannot connect although the member's can. etcdctl shows only a timeout."""
+        if login.password or not (fault := self._connection_fault(login)) or self._connection_fault(None):
+            return ""
+        return f"it cannot be read, or etcd does not trust it ({fault})"
+
+    def _connection_fault(self, login: Credentials | None) -> str:
+        words = ["endpoint", "status"]
+        try:
+            self.host.call(client.ctl, self.tools, self.flags, words, seconds=client.DIAL_SECONDS, login=login)
+        except commands.ProgramError as err:
+            return "" if output.denial(err.detail) else commands.last_line(err.detail) or str(err)
+        return ""

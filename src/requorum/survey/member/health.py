@@ -1,0 +1,83 @@
+"""Probe a member's health and role: over HTTP, which is cheap, and with etcdctl if that probe fails.
+
+HTTP fails on a host without Python, with ``listen-client-http-urls``, and where Python rejects a certificate that Go accepts.
+"""
+
+from collections.abc import Callable
+from dataclasses import dataclass
+
+from requorum.deployments.config import MemberConfig
+from requorum.errors import RequorumError, Unreachable
+from requorum.etcd import metrics, output
+from requorum.etcd.binaries import Binaries
+from requorum.evidence.model import Unknown
+from requorum.hosts.connection import Connection
+from requorum.hosts.system import commands, net
+from requorum.survey.member.endpoint import Denied, Endpoint
+
+FindBinaries = Callable[[], Binaries | Unknown]
+"""Called only if etcdctl is needed: finding it in a container takes time."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Health:
+    """Whether a member was seen to serve with a quorum. If not, ``reason`` gives the result of each probe."""
+
+    serving: bool
+    reason: str = ""
+
+
+def check(host: Connection, config: MemberConfig, find: FindBinaries) -> Health:
+    """Return a member's health, ignoring alarms. Needs no credentials."""
+    try:
+        if host.call(net.healthy, config.endpoint, config.ca, config.cert, config.key):
+            return Health(serving=True)
+        return Health(serving=False, reason=f"nothing listens at {config.endpoint}, or the member has no leader")
+    except OSError as err:
+        failure = err.strerror
+    if not host.call(net.answers, config.endpoint):
+        return Health(serving=False, reason=f"nothing listens at {config.endpoint}")
+    tools = find()
+    fault = tools.unknown if isinstance(tools, Unknown) else read_fault(Endpoint(host=host, tools=tools, config=config))
+    return Health(serving=not fault, reason=fault and f"{failure}; etcdctl: {fault}")
+
+
+def read_fault(member: Endpoint) -> str:
+    """Return why a member does not serve a linearizable read, or an empty string.
+
+    ``endpoint health`` makes the same read, but fails while an alarm is active. etcd checks permissions only after a quorum has
+    confirmed the read (``Range`` in etcdserver/v3_server.go), so a denial counts as served.
+    """
+    try:
+        member.json(["get", "health"], net.ANSWER_SECONDS, log_in=False)
+    except Denied:
+        return ""
+    except commands.ProgramError as err:
+        if output.NOT_FOR_LEARNER in err.detail:  # some versions retry, and end with a timeout
+            return f"reads are {output.NOT_FOR_LEARNER}s"
+        return commands.last_line(err.detail) or str(err)
+    return ""
+
+
+def measure(host: Connection, config: MemberConfig) -> metrics.Measured | Unknown:
+    """Return a member's metrics, or why they cannot be read."""
+    try:
+        page = host.call(net.metrics, config.endpoint, config.ca, config.cert, config.key)
+    except OSError as err:
+        return Unknown(code="no-answer", unknown=str(err.strerror))
+    return metrics.read(page) or Unknown(code="no-answer", unknown=f"{config.endpoint}/metrics lacks etcd's metrics")
+
+
+def is_leader(host: Connection, config: MemberConfig, find: Callable[[], Binaries]) -> bool | Unknown:
+    """Return whether a running member is the leader, or why neither probe shows it."""
+    measured = measure(host, config)
+    if not isinstance(measured, Unknown):
+        return measured.is_leader
+    try:
+        member = Endpoint(host=host, tools=find(), config=config)
+        status = member.json(["endpoint", "status"], net.ANSWER_SECONDS)[0]["Status"]
+        return int(status.get("leader", 0)) == int(status["header"]["member_id"])
+    except Unreachable:
+        raise
+    except (RequorumError, commands.ProgramError, LookupError, TypeError, ValueError) as err:
+        return Unknown(code="no-answer", unknown=f"{measured.unknown}; {err}")

@@ -1,0 +1,201 @@
+"""A running member is asked on its own host, with the certificates that lie there."""
+
+import contextlib
+import json
+from collections.abc import Callable, Sequence
+from dataclasses import replace
+from typing import Any
+from urllib.parse import urlsplit
+
+from requorum.deployments.config import MemberConfig
+from requorum.errors import RequorumError
+from requorum.etcd import metrics
+from requorum.etcd.binaries import Binaries
+from requorum.evidence.model import DbEvidence, LiveEvidence, LogEvidence, MemberEvidence, Peer, Unknown
+from requorum.hosts.connection import Connection
+from requorum.hosts.parallel import at_once
+from requorum.hosts.system import commands, net
+from requorum.survey.member import health
+from requorum.survey.member.endpoint import Denied, Endpoint
+
+MOST_PORTS = 4
+"""So many are tried where a member does not answer at its own: each may take seconds."""
+HASH_SECONDS = 15.0
+"""A member reads all its records for its hash; one that takes longer is not compared."""
+
+
+def answers(connection: Connection, url: str) -> bool:
+    """Whether something listens at a URL, as seen from a host."""
+    return connection.call(net.answers, url)
+
+
+def where(connection: Connection, config: MemberConfig, binaries: Binaries, ports: Sequence[int]) -> str:
+    """The endpoint at which a running member answers. Where its settings were changed since it started, that is another of the
+    ``ports`` that it listens on, and somebody else may answer at the one that they name now."""
+    if (not ports or port_of(config.endpoint) in ports) and answers(connection, config.endpoint):
+        return config.endpoint
+    tried = (replace(config, endpoint=url) for url in _other_urls(config, ports))
+    found = (one.endpoint for one in tried if isinstance(ask(connection, one, binaries), LiveEvidence))
+    return next(found, config.endpoint)
+
+
+def port_of(url: str) -> int:
+    """The port of a client URL; 0 where it is no URL."""
+    try:
+        return urlsplit(url).port or 2379
+    except ValueError:
+        return 0
+
+
+def _other_urls(config: MemberConfig, ports: Sequence[int]) -> list[str]:
+    """The endpoint, at the ports that are not its own and no peer's."""
+    try:
+        parts = urlsplit(config.endpoint)
+        known = {parts.port, *(urlsplit(url).port for url in config.peer_urls)}
+        name = f"[{parts.hostname}]" if ":" in (parts.hostname or "") else parts.hostname
+    except ValueError:
+        return []
+    return [f"{parts.scheme}://{name}:{port}" for port in ports if port not in known][:MOST_PORTS]
+
+
+def ask(connection: Connection, config: MemberConfig, binaries: Binaries) -> LiveEvidence | Unknown:
+    """Return a running member's status, from its metrics if authentication denies the request."""
+    member = Endpoint(host=connection, tools=binaries, config=config)
+    with contextlib.suppress(Denied):
+        return _status(member, log_in=False)
+    measured = health.measure(connection, config)
+    if not isinstance(measured, Unknown) and (measured.learner or not measured.has_leader):
+        return _from_metrics(measured)  # such a member serves no login
+    try:
+        answer = _status(member, log_in=True)
+    except Denied as err:
+        if isinstance(measured, Unknown):
+            return Unknown(code="auth-denied", unknown=f"{err.message}; {measured.unknown}")
+        return replace(_from_metrics(measured), denied=err.message)
+    return answer if isinstance(answer, LiveEvidence) or isinstance(measured, Unknown) else _from_metrics(measured)
+
+
+def _status(member: Endpoint, *, log_in: bool) -> LiveEvidence | Unknown:
+    """Return the result of ``endpoint status`` and ``member list``; raises Denied."""
+    try:
+        status = member.json(["endpoint", "status"], net.ANSWER_SECONDS, log_in=log_in)[0]["Status"]
+        header = status["header"]
+        return LiveEvidence(
+            member_id=int(header["member_id"]),
+            cluster_id=int(header["cluster_id"]),
+            leader=int(status.get("leader", 0)),
+            revision=int(header.get("revision", 0)),
+            raft_index=int(status.get("raftIndex", 0)),
+            raft_term=int(status.get("raftTerm", header.get("raft_term", 0))),
+            version=str(status.get("version", "")),
+            errors=tuple(str(error) for error in status.get("errors") or ()),
+            learner=bool(status.get("isLearner", False)),
+            members=() if status.get("isLearner") else _listed(member, log_in=bool(status.get("leader"))),
+            applied_index=int(status.get("raftAppliedIndex", 0)),
+        )
+    except commands.ProgramError as err:
+        return Unknown(code="no-answer", unknown=f"it runs, but does not answer: {_plain(err.detail) or err}")
+    except (KeyError, IndexError, TypeError, ValueError) as err:
+        return Unknown(code="no-answer", unknown=f"it runs, but its answer cannot be read: {err!r}")
+
+
+def _from_metrics(measured: metrics.Measured) -> LiveEvidence:
+    return LiveEvidence(
+        member_id=measured.member_id,
+        cluster_id=0,
+        leader=int(measured.has_leader),
+        revision=measured.revision,
+        raft_index=measured.committed,
+        raft_term=0,
+        version=measured.version,
+        errors=(),
+        learner=measured.learner,
+        applied_index=measured.applied,
+    )
+
+
+def from_disk(
+    member: Endpoint, denial: Unknown, db: DbEvidence | Unknown, log: LogEvidence | Unknown
+) -> LiveEvidence | Unknown:
+    """Return the state of a member that denies its status and has no readable metrics, so that it is not taken for dead.
+
+    A linearizable read shows whether it has a leader. Its db trails what it serves by one batch, 100 ms by default.
+    """
+    if not isinstance(db, DbEvidence) or not isinstance(log, LogEvidence) or health.read_fault(member):
+        return denial
+    return LiveEvidence(
+        member_id=log.member_id,
+        cluster_id=log.cluster_id,
+        leader=1,
+        revision=db.revision,
+        raft_index=max(log.commit, db.applied_index),
+        raft_term=0,
+        version=member.tools.version,
+        errors=(),
+        applied_index=db.applied_index,
+        denied=denial.unknown,
+    )
+
+
+def _listed(member: Endpoint, *, log_in: bool) -> tuple[Peer, ...]:
+    """Return the members that a running member knows; none if the request fails."""
+    try:
+        return peers_of(member.json(["member", "list"], net.ANSWER_SECONDS, log_in=log_in))
+    except (commands.ProgramError, Denied):
+        return ()
+
+
+def peers_of(answer: Any) -> tuple[Peer, ...]:
+    """etcdctl's list of members."""
+    return tuple(
+        Peer(
+            id=int(member["ID"]),
+            name=str(member.get("name", "")),
+            peer_urls=tuple(member.get("peerURLs") or ()),
+            client_urls=tuple(member.get("clientURLs") or ()),
+            learner=bool(member.get("isLearner", False)),
+        )
+        for member in answer.get("members", [])
+    )
+
+
+def _plain(text: str) -> str:
+    """The error in etcdctl's JSON log line, or its last line."""
+    line = commands.last_line(text)
+    try:
+        return str(json.loads(line).get("error", line))
+    except (ValueError, AttributeError):
+        return line
+
+
+def hashed(
+    members: Sequence[MemberEvidence], connection_of: Callable[[MemberEvidence], Connection]
+) -> list[MemberEvidence]:
+    """The same members, those that serve with the hash of their records up to the lowest revision among them: two that serve
+    with different data call themselves healthy all the same."""
+    led = [
+        member
+        for member in members
+        if isinstance(member.live, LiveEvidence) and member.live.leader and not member.live.learner
+    ]
+    asked = [member for member in led if isinstance(member.config, MemberConfig) and isinstance(member.tools, Binaries)]
+    if len(asked) < 2:
+        return list(members)
+    revision = min(member.live.revision for member in asked if isinstance(member.live, LiveEvidence))
+    results = at_once(lambda member: _with_hash(connection_of(member), member, revision), asked)
+    return [replace(member, live=results[asked.index(member)]) if member in asked else member for member in members]
+
+
+def _with_hash(connection: Connection, member: MemberEvidence, revision: int) -> LiveEvidence:
+    assert isinstance(member.config, MemberConfig)
+    assert isinstance(member.tools, Binaries)
+    assert isinstance(member.live, LiveEvidence)
+    endpoint = Endpoint(host=connection, tools=member.tools, config=member.config)
+    try:
+        answer = endpoint.json(["endpoint", "hashkv", "--rev", str(revision)], HASH_SECONDS)[0]["HashKV"]
+        digest = f"{int(answer['hash']):x} revision {revision}, compacted at {int(answer.get('compact_revision', 0))}"
+    except Denied as err:
+        return replace(member.live, denied=err.message)
+    except (RequorumError, commands.ProgramError, KeyError, IndexError, TypeError, ValueError):
+        return member.live
+    return replace(member.live, hash=digest)

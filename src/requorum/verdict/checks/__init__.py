@@ -1,0 +1,1 @@
+"""Findings and refusals that do not affect the ranking of sources."""

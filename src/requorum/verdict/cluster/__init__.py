@@ -1,0 +1,1 @@
+"""Decide which disks belong to the cluster, which members vote, and which files can be trusted."""

@@ -1,0 +1,1 @@
+"""List the ways to recover: start as is, or rebuild from a ranked source."""
