@@ -9,6 +9,7 @@ import shutil
 import socket
 import subprocess
 import sys
+import tomllib
 import zipfile
 from collections.abc import Callable, Iterator
 from pathlib import Path
@@ -361,3 +362,9 @@ def test_limits() -> None:
     """Every call has a limit, longer where the work is long."""
     assert seconds_of(files.read_file) == 60
     assert seconds_of(data_dir.read_member) > 600
+
+
+def test_ruff_checks_exactly_the_sent_modules_for_python_38():
+    config = tomllib.loads((Path(__file__).parents[2] / "pyproject.toml").read_text())
+    expected = {f"src/requorum/{pattern}": "py38" for pattern in bundle.SENT}
+    assert config["tool"]["ruff"]["per-file-target-version"] == expected

@@ -1,10 +1,8 @@
 """Members of one killed cluster hold the same as far as they go, and are found to: whatever is known of their past."""
 
-from functools import partial
 from pathlib import Path
 from random import Random
 
-import anyio
 import pytest
 
 from requorum.etcdfiles.bolt import bbolt
@@ -24,7 +22,7 @@ NAMES = ("m1", "m2", "m3")
 def compared(disks: Path) -> tuple[Comparison, ...]:
     """The comparisons of a survey in full."""
     dirs = [disks / name / "data" for name in NAMES]
-    return anyio.run(partial(gather.survey_dirs, in_full=True), dirs).compared
+    return gather.survey_dirs(dirs, in_full=True).compared
 
 
 def test_a_killed_cluster_holds_the_same(disks: Path) -> None:
@@ -50,7 +48,7 @@ def test_all_are_asked_the_same(disks: Path, monkeypatch: pytest.MonkeyPatch) ->
 def test_a_quick_look_forgets_nothing(disks: Path) -> None:
     """Files that were read in full and have not changed are compared again without being read again."""
     first = compared(disks)
-    anyio.run(partial(gather.survey_dirs, in_full=False), [disks / "m1" / "data"])
+    gather.survey_dirs([disks / "m1" / "data"], in_full=False)
     assert compared(disks) == first
 
 
@@ -61,7 +59,7 @@ def test_a_db_is_held_against_the_log_of_another(disks: Path, flipped: bool) -> 
     damage.db_gone_and_snaps(disks / "m2/data", Random(1))
     if flipped:
         damage.value_flipped(disks / "m1/data", Random(1))
-    survey = anyio.run(partial(gather.survey_dirs, in_full=True), [disks / name / "data" for name in ("m1", "m2")])
+    survey = gather.survey_dirs([disks / name / "data" for name in ("m1", "m2")], in_full=True)
     db = survey.members[0].db
     assert isinstance(db, DbEvidence)
     assert (isinstance(db.footing, Footing) and db.footing.kind == "altered") == flipped
@@ -72,7 +70,7 @@ def test_three_dbs_that_all_differ(disks: Path) -> None:
     """No two agree: each is held against a log, two were altered, and the third is what was written."""
     damage.value_flipped(disks / "m1/data", Random(1))
     damage.value_flipped(disks / "m2/data", Random(3))
-    survey = anyio.run(partial(gather.survey_dirs, in_full=True), [disks / name / "data" for name in NAMES])
+    survey = gather.survey_dirs([disks / name / "data" for name in NAMES], in_full=True)
     dbs = [member.db for member in survey.members if isinstance(member.db, DbEvidence)]
     assert [isinstance(db.footing, Footing) and db.footing.kind == "altered" for db in dbs] == [True, True, False]
     assert dbs[2].of_its_log
@@ -97,7 +95,7 @@ def test_what_one_db_alone_holds(disks: Path, flipped: bool) -> None:
         offset = old.index(b'{"writer"') + 3
         new = old[:offset] + bytes([old[offset] ^ 1]) + old[offset + 1 :]
         db.write_bytes(db.read_bytes().replace(old, new))
-    survey = anyio.run(partial(gather.survey_dirs, in_full=True), [disks / name / "data" for name in NAMES])
+    survey = gather.survey_dirs([disks / name / "data" for name in NAMES], in_full=True)
     member = next(member for member in survey.members if member.name == ahead)
     assert isinstance(member.db, DbEvidence)
     assert member.db.sound
@@ -131,7 +129,7 @@ def test_the_dbs_of_removed_members(tmp_path: Path, etcd_dir: Path) -> None:
         cluster.kill_at_once(running)
         cluster.end_all_below(tmp_path)
     damage.root_zeroed(last.data_dir, Random(1))
-    verdict = decide(anyio.run(partial(gather.survey_dirs, in_full=True), [member.data_dir for member in members]))
+    verdict = decide(gather.survey_dirs([member.data_dir for member in members], in_full=True))
     assert verdict.kind == "rebuild", verdict.summary
     assert verdict.sources[0].loss.proven_none, verdict.summary
     assert verdict.sources[0].revision == revision

@@ -2,10 +2,8 @@
 
 import os
 import shutil
-from functools import partial
 from pathlib import Path
 
-import anyio
 import pytest
 
 from requorum.etcd import binaries
@@ -156,12 +154,12 @@ def test_a_db_without_a_log_beside_the_log_of_another(disks: Path, index: int) -
     shutil.rmtree(disks / "m1" / "data" / "member" / "wal")
     (disks / "m2" / "data" / "member" / "snap" / "db").unlink()
     dirs = [disks / name / "data" for name in ("m1", "m2")]
-    honest = anyio.run(partial(gather.survey_dirs, in_full=True), dirs)
+    honest = gather.survey_dirs(dirs, in_full=True)
     before = db_of(honest.members[0])
     assert not isinstance(before.footing, Footing)
     best = decide(honest).sources[0]
     set_index(disks / "m1" / "data", before.consistent_index ^ index)
-    evidence = anyio.run(partial(gather.survey_dirs, in_full=True), dirs)
+    evidence = gather.survey_dirs(dirs, in_full=True)
     db = db_of(evidence.members[0])
     assert isinstance(db.footing, Footing)
     assert db.footing.kind in ("moved", "unclear")
@@ -207,7 +205,7 @@ def test_an_index_ahead_by_a_guarded_write(etcd_dir: Path, tmp_path: Path, holds
         shutil.rmtree(path) if path.is_dir() else path.unlink()
     log = waldir.read_log(str(one.data_dir / "member/wal"))
     set_index(tmp_path / "m1", log.last[1])
-    evidence = anyio.run(partial(gather.survey_dirs, in_full=True), [tmp_path / "m1", tmp_path / "m2"])
+    evidence = gather.survey_dirs([tmp_path / "m1", tmp_path / "m2"], in_full=True)
     db, best = db_of(evidence.members[0]), decide(evidence).sources[0]
     assert (isinstance(db.footing, Footing) and db.footing.kind == "moved") == holds, db.footing
     assert (db.applied_index < log.last[1]) == holds
@@ -223,12 +221,12 @@ def test_a_db_beyond_its_own_log_beside_the_log_of_another(disks: Path, bit: int
     halve_log(dirs[0])
     for other in dirs[1:]:
         (other / "member/snap/db").unlink()
-    honest = anyio.run(partial(gather.survey_dirs, in_full=True), dirs)
+    honest = gather.survey_dirs(dirs, in_full=True)
     before, best = db_of(honest.members[0]), decide(honest).sources[0]
     assert isinstance(before.footing, Footing)
     assert before.footing.kind == "beyond"
     set_index(dirs[0], before.consistent_index ^ (1 << bit))
-    flipped = anyio.run(partial(gather.survey_dirs, in_full=True), dirs)
+    flipped = gather.survey_dirs(dirs, in_full=True)
     after = decide(flipped).sources[0]
     assert (after.revision, after.loss) == (best.revision, best.loss), db_of(flipped.members[0]).footing
 
@@ -239,7 +237,7 @@ def test_a_restored_db_beside_a_log_that_lost_its_end(disks: Path) -> None:
     data_dir = disks / "m1/data"
     halve_log(data_dir)
     set_index(data_dir, 1)
-    evidence = anyio.run(partial(gather.survey_dirs, in_full=True), [data_dir])
+    evidence = gather.survey_dirs([data_dir], in_full=True)
     db, best = db_of(evidence.members[0]), decide(evidence).sources[0]
     assert isinstance(db.footing, Footing)
     assert db.footing.kind == "unclear"

@@ -2,11 +2,9 @@
 
 import shutil
 from collections.abc import Callable, Iterator
-from functools import partial
 from pathlib import Path
 from random import Random
 
-import anyio
 import pytest
 
 from requorum.etcd import binaries, client
@@ -69,7 +67,7 @@ def db_of(data_dir: Path) -> str:
 
 def judged(disk: Path, backup: Path) -> Verdict:
     """The verdict on one disk, and a backup."""
-    return decide(anyio.run(partial(gather.survey_dirs, in_full=True, snapshots=[backup]), [disk]))
+    return decide(gather.survey_dirs([disk], in_full=True, snapshots=[backup]))
 
 
 @pytest.mark.parametrize("seed", range(3))

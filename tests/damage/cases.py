@@ -17,11 +17,8 @@ import subprocess
 import time
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
-from functools import partial
 from pathlib import Path
 from random import Random
-
-import anyio
 
 from requorum.etcd import binaries
 from requorum.etcd.binaries import Binaries
@@ -293,7 +290,7 @@ def damaged(members: Sequence[Member], wanted: Mapping[str, Sequence[str]], rng:
 def judged(members: Sequence[Member], etcd_binaries: Binaries | None) -> tuple[Survey, Verdict]:
     """Survey the disks that are there in full, and decide."""
     dirs = [member.data_dir for member in members if member.data_dir.exists()]
-    survey = anyio.run(partial(gather.survey_dirs, in_full=True, binaries=etcd_binaries), dirs)
+    survey = gather.survey_dirs(dirs, in_full=True, binaries=etcd_binaries)
     return survey, decide(survey)
 
 

@@ -53,8 +53,6 @@ def load_modules() -> None:
         "requorum.cli.main",
         "requorum.cli.render.progress",
         "requorum.cli.render.recovery",
-        "asyncio",
-        "anyio._backends._asyncio",
     ):
         importlib.import_module(module)
 

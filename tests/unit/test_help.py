@@ -13,7 +13,7 @@ from requorum.cli.registry import COMMANDS
 from requorum.inventory import inventory
 
 TYPED = [typed for group in COMMANDS.values() for typed in group]
-HEAVY = {"anyio", "cryptography", "msgspec", "rich", "ruamel", "requorum.operations"}
+HEAVY = {"cryptography", "msgspec", "rich", "ruamel", "requorum.operations"}
 
 
 def requorum(*words: str, **env: str) -> subprocess.CompletedProcess[str]:

@@ -4,11 +4,9 @@ import dataclasses
 import json
 import shutil
 from collections.abc import Callable
-from functools import partial
 from pathlib import Path
 from typing import Any
 
-import anyio
 import msgspec
 import pytest
 
@@ -203,7 +201,7 @@ def go(made: Journal, watch: Watch) -> None:
     """Carry a run's plan out as far as it goes."""
     with Connections({"host1": HERE}) as connections:
         context = Context(journal=made, connections=connections, programs=NO_TOOLS, ask=lambda _: True)
-        anyio.run(partial(execute.execute, context, watch))
+        execute.execute(context, watch)
 
 
 def only(plan: Plan, *kinds: str) -> Plan:

@@ -4,7 +4,6 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import get_args
 
-import anyio
 import msgspec
 import pytest
 
@@ -28,7 +27,7 @@ OUTLINES = {"start as is": recover.START, "rebuild": recover.REBUILD, "replace m
 def test_each_kind_is_one_value_in_a_file_of_its_own() -> None:
     """Exhaustive: no kind without one, and no file of a step that is left out."""
     assert set(registry.TYPES) == KINDS
-    folder = Path(registry.__file__).parent / "steps"
+    folder = Path(registry.__file__).parents[1] / "steps"
     files = {path.stem for path in folder.rglob("*.py")} - {"__init__"}
     assert len(files) == len(KINDS)
     for kind, step_type in registry.TYPES.items():
@@ -145,14 +144,14 @@ def test_a_toy_step_from_the_plan_to_the_rollback(bell: Path) -> None:
     plan = replace(test_plan.rebuild(), members=(), phases=phases)
     assert f"echo ding >> {bell}" in runbook.as_text(plan)
     context, told = run_of(plan), Told()
-    anyio.run(execute.execute, context, told)
+    execute.execute(context, told)
     assert bell.read_text() == "ding\nding\n"
     again = journal.load("r1")
     assert again.state == journal.FINISHED
     assert registry.TYPES["ship"].of(again) == Rung(times=1), "the first of the kind"
-    anyio.run(execute.execute, replace(context, journal=again), told)
+    execute.execute(replace(context, journal=again), told)
     assert bell.read_text() == "ding\nding\n", "what is done is not done again"
-    anyio.run(rollback.roll_back, replace(context, journal=again), told)
+    rollback.roll_back(replace(context, journal=again), told)
     assert not bell.exists()
     assert told.said[-6:] == [
         "silence the bell",

@@ -92,16 +92,10 @@ def main() -> None:
         _say("interrupted", "interrupted", "", "if a run had begun: requorum runs shows it")
         sys.exit(errors.INTERRUPTED)
     except Exception as err:
-        inner = err
-        while isinstance(inner, ExceptionGroup) and len(inner.exceptions) == 1:
-            inner = inner.exceptions[0]
-        if isinstance(inner, OSError) and inner.filename and inner.errno in _NO_BUG:
-            _say("failed", f"{os.fsdecode(inner.filename)}: {inner.strerror}", "", "")
+        if isinstance(err, OSError) and err.filename and err.errno in _NO_BUG:
+            _say("failed", f"{os.fsdecode(err.filename)}: {err.strerror}", "", "")
             sys.exit(RequorumError.exit_code)
-        if not isinstance(inner, RequorumError):
-            sys.exit(_bug(inner))
-        _say(inner.code, inner.message, inner.changed, inner.hint)
-        sys.exit(inner.exit_code)
+        sys.exit(_bug(err))
     sys.exit(code if isinstance(code, int) else 0)
 
 

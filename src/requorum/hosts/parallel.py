@@ -1,13 +1,14 @@
-"""Hosts are worked on in parallel: one way to do it."""
+"""Run work in parallel threads. Runs on the hosts too: Python 3.8, standard library only."""
 
+from __future__ import annotations
+
+import collections
 import contextlib
 import math
 import os
-import resource
 import threading
-from collections.abc import Callable, Iterable
-from concurrent.futures import Future, ThreadPoolExecutor, wait
-from typing import TypeVar
+from collections.abc import Callable, Iterable, Iterator
+from typing import Generic, TypeVar
 
 T = TypeVar("T")
 R = TypeVar("R")
@@ -18,23 +19,84 @@ DESCRIPTORS_PER_PROCESS = 8
 SPARE_DESCRIPTORS = 8
 
 
-def at_once(act: Callable[[T], R], targets: Iterable[T], *, limit: int = MAX_THREADS) -> list[R]:
-    """Act on all targets, at most ``limit`` at a time, and return the results in order.
+class Task(Generic[R]):
+    """A function that runs in its own thread, starting at once. The process does not wait for a ``daemon`` task at exit."""
 
-    The first error is raised after all have finished. Ctrl-C drops the targets that have not started.
-    """
-    wanted = [*targets]
-    pool = ThreadPoolExecutor(max_workers=limit)
+    def __init__(self, function: Callable[[], R], *, daemon: bool = False) -> None:
+        self._finished = threading.Event()
+        self._error: BaseException | None = None
+        threading.Thread(target=self._run, args=(function,), daemon=daemon).start()
+
+    def _run(self, function: Callable[[], R]) -> None:
+        try:
+            self._result = function()
+        except BaseException as err:
+            self._error = err
+        finally:
+            self._finished.set()
+
+    def wait(self, timeout: float = math.inf) -> bool:
+        """Wait up to ``timeout`` seconds for the function to finish, and return whether it has."""
+        return self._finished.wait(None if timeout == math.inf else max(timeout, 0))
+
+    def result(self) -> R:
+        """Wait for the function to finish, then return its result or raise its error."""
+        self.wait()
+        if self._error is not None:
+            raise self._error
+        return self._result
+
+
+@contextlib.contextmanager
+def in_background(function: Callable[[], R]) -> Iterator[Task[R]]:
+    """Run ``function`` while the block runs, and wait for it at the end. Only :meth:`Task.result` raises its error."""
+    task = Task(function)
     try:
-        begun = [pool.submit(act, target) for target in wanted]  # not map: at an error it cancels what has not begun
-        wait(begun)
+        yield task
     finally:
-        pool.shutdown(cancel_futures=True)
-    return [future.result() for future in begun]
+        task.wait()
+
+
+def at_once(function: Callable[[T], R], targets: Iterable[T], *, limit: int = MAX_THREADS) -> list[R]:
+    """Call ``function`` on each target, at most ``limit`` at a time, and return the results in order.
+
+    If any call fails, the error of the first such target is raised after all have finished. Ctrl-C drops the targets that
+    have not started.
+    """
+    pending = collections.deque(enumerate(targets))
+    results: dict[int, R] = {}
+    errors: dict[int, BaseException] = {}
+
+    def work() -> None:
+        while True:
+            try:
+                position, target = pending.popleft()
+            except IndexError:
+                return
+            try:
+                results[position] = function(target)
+            except BaseException as err:
+                errors[position] = err
+
+    workers: list[Task[None]] = []
+    try:
+        for _ in range(min(limit, len(pending))):
+            workers.append(Task(work))
+        for worker in workers:
+            worker.wait()
+    finally:
+        pending.clear()
+        for worker in workers:
+            worker.wait()
+    if errors:
+        raise errors[min(errors)]
+    return [results[position] for position in sorted(results)]
 
 
 def process_limit(wanted: int = MAX_THREADS) -> int:
     """Return how many of ``wanted`` child processes fit the limit on open files. Raises the soft limit if that helps."""
+    import resource  # python3-minimal on a host lacks it
+
     taken = SPARE_DESCRIPTORS
     with contextlib.suppress(OSError):
         taken += len(os.listdir("/dev/fd"))
@@ -48,19 +110,11 @@ def process_limit(wanted: int = MAX_THREADS) -> int:
     return max((soft - taken) // DESCRIPTORS_PER_PROCESS, 1)
 
 
-def in_time(act: Callable[[], R], seconds: float) -> R:
-    """Act, and raise TimeoutError after so many seconds, which may be infinite. What is under way then goes on by itself."""
+def in_time(function: Callable[[], R], seconds: float) -> R:
+    """Call ``function``, and raise TimeoutError after ``seconds``, which may be infinite. A late call is not stopped."""
     if math.isinf(seconds):
-        return act()
-    result = Future[R]()
-
-    def work() -> None:
-        try:
-            result.set_result(act())
-        except BaseException as err:
-            result.set_exception(err)
-
-    threading.Thread(target=work, daemon=True).start()
-    if not wait([result], max(seconds, 0)).done:
-        raise TimeoutError("the time ran out")
-    return result.result()
+        return function()
+    task = Task(function, daemon=True)
+    if not task.wait(seconds):
+        raise TimeoutError("timed out")
+    return task.result()

@@ -9,7 +9,6 @@ from dataclasses import replace
 from functools import partial
 from pathlib import Path
 
-import anyio
 import msgspec
 
 from requorum import decoding
@@ -49,7 +48,7 @@ _CRIO_WIPES = (
 def check_ready(world: World, *, powered_off: Sequence[str] = ()) -> Ready:
     """Try all that a recovery needs, on every host at once, and write the result down. A host that fails is a finding."""
     look = partial(gather.survey_hosts, in_full=False, powered_off=powered_off)
-    survey = anyio.run(look, world.inventory, world.connections, world.programs)
+    survey = look(world.inventory, world.connections, world.programs)
     survey = surveys.without_powered_off(world, survey, powered_off)
     verdict, run = decide(survey), f"by-hand-{plans.new_run()}"
     tools = world.programs.folder if world.programs else ""

@@ -5,9 +5,7 @@ import math
 import time
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace
-from functools import partial
 
-import anyio
 import msgspec
 
 from requorum.deployments.run_names import is_power_run
@@ -263,7 +261,7 @@ def _whole(recovery: Recovery | None) -> Recovery:
 def _gate_world(plan: Plan, connections: Connections, programs: Binaries | None, operator: Operator) -> None:
     """A plan that was saved goes on only if the disks still say what it was made from; where they promise less the operator
     is asked, and without one it is refused."""
-    survey = anyio.run(resurvey.survey_again, plan, connections, programs)
+    survey = resurvey.survey_again(plan, connections, programs)
     verdict = decide(survey)
     try:
         now = resurvey.plan_now(plan, survey, verdict)
@@ -340,7 +338,7 @@ def carry_out(
             behind=tuple(behind),
         )
         with by_state(journal), contextlib.closing(context.copies):
-            proof = anyio.run(partial(execute.execute, context, watch, until=until))
+            proof = execute.execute(context, watch, until=until)
     return _report(journal, proof) if proof is not None else None
 
 

@@ -7,8 +7,6 @@ from dataclasses import replace
 from functools import partial
 from pathlib import Path
 
-import anyio
-
 from requorum import shellwords
 from requorum.deployments import kinds
 from requorum.deployments.values import BY_HAND
@@ -85,7 +83,7 @@ def finish_fenced(run: str, at: Where, operator: Operator) -> bool:
 def _carry_out(context: Context, operator: Operator, first: int) -> Rollback:
     with operator.watch() as watch:
         context = replace(context, interrupted=watch.interrupted)
-        undone, left = anyio.run(partial(rollback_run.roll_back, context, watch))
+        undone, left = rollback_run.roll_back(context, watch)
     return _report(context, first, undone, left)
 
 

@@ -5,8 +5,6 @@ from dataclasses import replace
 from functools import partial
 from pathlib import Path
 
-import anyio
-
 from requorum.errors import Unreachable
 from requorum.etcd.binaries import Binaries
 from requorum.evidence import codec
@@ -43,7 +41,7 @@ def survey_dirs(
     """Survey plain data dirs. ``in_full``: every file is read and checked from end to end."""
     named = [Path(path) for path in hosts.absolute_snapshots(snapshots, ())]
     read = partial(gather.survey_dirs, in_full=in_full, snapshots=named, wal_dirs=wal_dirs, binaries=programs)
-    return anyio.run(read, tuple(dirs))
+    return read(tuple(dirs))
 
 
 def survey_hosts(
@@ -52,7 +50,7 @@ def survey_hosts(
     """Survey the hosts of an inventory; raises Unreachable when not one of them answers."""
     named = hosts.absolute_snapshots(snapshots, world.connections.names())
     read = partial(gather.survey_hosts, in_full=in_full, snapshots=named, powered_off=powered_off)
-    survey = anyio.run(read, world.inventory, world.connections, world.programs)
+    survey = read(world.inventory, world.connections, world.programs)
     silent = [host for host in survey.hosts if host.unreachable]
     if silent and len(silent) == len(survey.hosts):
         address = next(host.address for host in world.inventory.hosts if host.name == silent[0].name)

@@ -11,9 +11,6 @@ from pathlib import Path
 from typing import Any
 from urllib.parse import urlsplit
 
-import anyio
-import anyio.to_thread
-
 from requorum.deployments import controlplane, kinds, kubelet, name_resolution
 from requorum.deployments.config import MemberConfig
 from requorum.deployments.values import Deployment
@@ -42,6 +39,7 @@ from requorum.evidence.model import (
 )
 from requorum.hosts.connection import Connection, Connections, Here
 from requorum.hosts.location import location
+from requorum.hosts.parallel import at_once
 from requorum.hosts.system import net, systemd
 from requorum.inventory.inventory import Host, Inventory
 from requorum.shellwords import quote
@@ -50,6 +48,8 @@ from requorum.survey.member import binaries as member_binaries
 from requorum.survey.member import leftovers, shell_fallback, shutdown_record, status
 from requorum.survey.member.endpoint import Endpoint
 from requorum.survey.readers import causes, data_dir, disk_layout
+
+MAX_PARALLEL_READS = 40
 
 shell_fallback.register()
 
@@ -61,7 +61,7 @@ KEY = secrets.token_bytes(32)
 """What log entries are hashed under, drawn anew by each process: no client can choose values whose hashes collide."""
 
 
-async def survey_hosts(
+def survey_hosts(
     inventory: Inventory,
     connections: Connections,
     binaries: Binaries | None = None,
@@ -85,7 +85,7 @@ async def survey_hosts(
     at_hosts = [partial(look_at_host, host, connections[host.name]) for host in hosts]
     wanted = [*inventory.snapshots, *snapshots]
     saved = [partial(read_snapshot, str(member), readers, in_full=in_full) for member in wanted]
-    members, seen, read = await _all_at_once(
+    members, seen, read = _all_at_once(
         [member for member, host in zip(reading, hosts, strict=True) if "etcd" in host.roles], at_hosts, saved
     )
     assumed = {host.name for host in hosts if host.assumed}
@@ -95,9 +95,9 @@ async def survey_hosts(
     around = leftovers.snapshots(
         members, read, lambda member: connections[member.host], lambda member: member.host, in_full=in_full
     )
-    read += (await _all_at_once([], [], around))[2]
-    members = await anyio.to_thread.run_sync(status.hashed, members, lambda member: connections[member.host])
-    together = await _together(members, read, lambda member: readers[member.host], readers, in_full=in_full)
+    read += (_all_at_once([], [], around))[2]
+    members = status.hashed(members, lambda member: connections[member.host])
+    together = _together(members, read, lambda member: readers[member.host], readers, in_full=in_full)
     return _survey(inventory.cluster, together, read, in_full=in_full, binaries=binaries, hosts=seen)
 
 
@@ -113,7 +113,7 @@ def _looks_like_an_inventory(path: Path) -> bool:
     return path.is_file() and (path.suffix in (".yaml", ".yml", ".ini", ".json") or path.name in ("hosts", "inventory"))
 
 
-async def survey_dirs(
+def survey_dirs(
     dirs: Sequence[Path],
     *,
     in_full: bool,
@@ -159,12 +159,12 @@ async def survey_dirs(
         )
         for number, path in enumerate(data_dirs)
     ]
-    members, _, read = await _all_at_once(
+    members, _, read = _all_at_once(
         reading, [], [partial(read_snapshot, str(path), None, in_full=in_full) for path in saved]
     )
     around = leftovers.snapshots(members, read, lambda _: Here(), lambda _: "", in_full=in_full)
-    read += (await _all_at_once([], [], around))[2]
-    together = await _together(members, read, lambda _: Here(), None, in_full=in_full)
+    read += (_all_at_once([], [], around))[2]
+    together = _together(members, read, lambda _: Here(), None, in_full=in_full)
     return _survey("", together, read, in_full=in_full, binaries=binaries)
 
 
@@ -179,7 +179,7 @@ class _Together:
     untied: tuple[Comparison, ...] = ()
 
 
-async def _together(
+def _together(
     members: Sequence[MemberEvidence],
     snapshots: Sequence[SnapshotEvidence],
     connection_of: Callable[[MemberEvidence], Connection],
@@ -207,7 +207,7 @@ async def _together(
         apart = disjoint_wals.with_furthest(checked, connection_of, forks) if in_full else ()
         return _Together(members=checked, compared=comparisons, merged=merged, forks=forks, untied=apart)
 
-    return await anyio.to_thread.run_sync(tell)
+    return tell()
 
 
 def _names(dirs: Sequence[Path]) -> list[str]:
@@ -220,22 +220,14 @@ def _names(dirs: Sequence[Path]) -> list[str]:
     return [str(path) for path in dirs]
 
 
-async def _all_at_once(
+def _all_at_once(
     members: "Sequence[partial[MemberEvidence]]",
     hosts: "Sequence[partial[HostEvidence]]",
     snapshots: "Sequence[partial[SnapshotEvidence]]",
 ) -> tuple[list[MemberEvidence], list[HostEvidence], list[SnapshotEvidence]]:
-    results: list[list[object]] = [[], [], []]
-
-    async def one(part: int, number: int, read: Any) -> None:
-        results[part][number] = await anyio.to_thread.run_sync(read)
-
-    async with anyio.create_task_group() as group:
-        for part, some in enumerate((members, hosts, snapshots)):
-            results[part] = [None] * len(some)
-            for number, read in enumerate(some):
-                group.start_soon(one, part, number, read)
-    return results[0], results[1], results[2]  # type: ignore[return-value]
+    jobs: list[Callable[[], Any]] = [*members, *hosts, *snapshots]
+    results = iter(at_once(lambda job: job(), jobs, limit=MAX_PARALLEL_READS))
+    return [next(results) for _ in members], [next(results) for _ in hosts], [next(results) for _ in snapshots]
 
 
 def _survey(

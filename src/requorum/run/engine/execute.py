@@ -4,18 +4,17 @@ A phase ends at a barrier: when one of its steps fails, the others are let finis
 """
 
 import contextlib
+import threading
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import replace
 from functools import partial
 from typing import Any, Protocol, TypeVar
 
-import anyio
-import anyio.to_thread
 import msgspec
 
 from requorum.errors import Locked, Refused, RequorumError, StoppedMidway, Unreachable
-from requorum.hosts.parallel import at_once
+from requorum.hosts.parallel import at_once, in_background
 from requorum.hosts.rpc.client import Lost
 from requorum.hosts.system import commands, files, net
 from requorum.procedures import configuration
@@ -32,6 +31,7 @@ from requorum.run.support.context import Context
 LOOKS = 3
 """So many times a step is looked at again whose connection dropped: its outcome is unknown until then."""
 INTERRUPT_SECONDS = 0.2
+MAX_PARALLEL_STEPS = 40
 
 
 T = TypeVar("T")
@@ -47,7 +47,7 @@ class Progress(Protocol):
         """A step began, is done, or failed."""
 
 
-async def execute(context: Context, progress: Progress, until: str = "") -> Proof | None:
+def execute(context: Context, progress: Progress, until: str = "") -> Proof | None:
     """Run all steps that are not done yet, or those up to the kind ``until``; returns the proof, if that is one of them. Raises
     one RequorumError at the first barrier not passed."""
     journal, number = context.journal, 0
@@ -61,11 +61,8 @@ async def execute(context: Context, progress: Progress, until: str = "") -> Proo
         if context.interrupted():
             raise interruption(journal)
         progress.phase(number, len(context.plan.phases), phase.title)
-        async with anyio.create_task_group() as group:
-            group.start_soon(_end_when_interrupted, context)
-            failures = await anyio.to_thread.run_sync(_keep_stopped, context, phase)
-            failures = failures or await _phase(context, steps, progress)
-            group.cancel_scope.cancel()
+        with _interruptible(context):
+            failures = _keep_stopped(context, phase) or _phase(context, steps, progress)
         if failures and context.interrupted():
             raise interruption(journal)
         if failures:
@@ -80,13 +77,26 @@ async def execute(context: Context, progress: Progress, until: str = "") -> Proo
     return verify.STEP.of(journal)
 
 
-async def _end_when_interrupted(context: Context) -> None:
-    """Once the operator wants the run to stop, end the programs that it waits for, here and on the hosts: every step can be
-    killed at any point, and done again."""
-    while True:
-        await anyio.sleep(INTERRUPT_SECONDS)
-        if context.interrupted() and time.monotonic() < context.deadline:  # after it, they are the last resort's
-            await anyio.to_thread.run_sync(at_once, partial(_end_programs, context), context.members)
+@contextlib.contextmanager
+def _interruptible(context: Context) -> Iterator[None]:
+    """While the block runs, answer an interrupt by ending the programs that the run waits for, here and on the hosts.
+
+    This is safe because every step can be killed at any point and repeated.
+    """
+    finished = threading.Event()
+
+    def watch() -> None:
+        while not finished.wait(INTERRUPT_SECONDS):
+            # After the deadline, the running programs belong to the emergency stop.
+            if context.interrupted() and time.monotonic() < context.deadline:
+                at_once(partial(_end_programs, context), context.members)
+
+    with in_background(watch) as watcher:
+        try:
+            yield
+        finally:
+            finished.set()
+    watcher.result()
 
 
 def _end_programs(context: Context, member: PlanMember) -> None:
@@ -114,46 +124,52 @@ def _wanted(step: Step, context: Context) -> bool:
     )
 
 
-async def _phase(context: Context, steps: list[Step], progress: Progress) -> list[tuple[Step, Exception]]:
-    """Run steps at the same time; all are let finish."""
+def _phase(context: Context, steps: list[Step], progress: Progress) -> list[tuple[Step, Exception]]:
+    """Run the steps of one phase, wait for all that began, and return the failures in the order of their occurrence."""
     failures: list[tuple[Step, Exception]] = []
-    gate = anyio.Lock()
+    journal_lock, progress_lock = threading.Lock(), threading.Lock()
 
-    async def one(step: Step) -> None:
+    def report(step: Step, state: str, detail: str) -> None:
+        with progress_lock:
+            progress.step(step, state, detail)
+
+    def run(step: Step) -> None:
         kind, target = registry.of(step), target_of(context.plan, step)
-        progress.step(step, "begins", kind.waits)
+        report(step, "begins", kind.waits)
         try:
-            await anyio.to_thread.run_sync(_again, context, partial(_check_locks, context, step))
-            async with gate:
-                await anyio.to_thread.run_sync(partial(_write, context, journals.BEGIN, step))
-            act = partial(_again, context, partial(kind.do, context, target))
-            # The operator is asked on the main thread: only there a Ctrl-C reaches the prompt.
-            result = msgspec.to_builtins(act() if kind.asks else await anyio.to_thread.run_sync(act))
-            async with gate:
-                await anyio.to_thread.run_sync(partial(_write, context, journals.DONE, step, result=result))
+            _again(context, partial(_check_locks, context, step))
+            with journal_lock:
+                _write(context, journals.BEGIN, step)
+            result = msgspec.to_builtins(_again(context, partial(kind.do, context, target)))
+            with journal_lock:
+                _write(context, journals.DONE, step, result=result)
         except (RequorumError, OSError) as err:
             failures.append((step, err))
-            with contextlib.suppress(
-                OSError, RequorumError
-            ):  # a full disk, or the host is gone: it began, the journal says
+            # The disk may be full or the host gone. The journal then still shows that the step began.
+            with contextlib.suppress(OSError, RequorumError), journal_lock:
                 code = err.code if isinstance(err, RequorumError) else RequorumError.default_code
                 _write(context, journals.FAILED, step, why=str(err), code=code)
-            progress.step(step, "failed", str(err))
+            report(step, "failed", str(err))
             return
-        progress.step(step, "done", "")
+        report(step, "done", "")
 
     kind = registry.of(steps[0])
-    if kind.in_turn:
+    spacing = start.APART if kind.spaced and configuration.apart(context.plan) else 0
+
+    def run_spaced(position: int) -> None:
+        time.sleep(position * spacing)
+        run(steps[position])
+
+    if kind.asks:  # only on the main thread does Ctrl-C reach a prompt
         for step in steps:
-            await one(step)
+            run(step)
+    elif kind.in_turn:
+        for step in steps:
+            at_once(run, [step])  # in a thread, so that Ctrl-C cannot cut a journal write short
             if failures:
-                return failures
-        return failures
-    async with anyio.create_task_group() as group:
-        for step in steps:
-            group.start_soon(one, step)
-            if kind.spaced and step is not steps[-1] and configuration.apart(context.plan):
-                await anyio.sleep(start.APART)
+                break
+    else:
+        at_once(run_spaced, range(len(steps)), limit=MAX_PARALLEL_STEPS)
     return failures
 
 

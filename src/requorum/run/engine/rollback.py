@@ -4,14 +4,13 @@ A host that cannot be reached, or whose disk cannot be written to, keeps no othe
 and is done when the rollback is typed again.
 """
 
+import threading
 from collections.abc import Iterator
 from dataclasses import replace
 from typing import Any
 
-import anyio
-import anyio.to_thread
-
 from requorum.errors import Locked, Refused, RequorumError, StoppedMidway, UsageError
+from requorum.hosts.parallel import at_once
 from requorum.procedures.model import Plan, PlanMember, Step, StepKind, host_of, target_of
 from requorum.run.engine import execute, hints, registry, strays
 from requorum.run.state import journal as journals
@@ -46,7 +45,7 @@ def gate(context: Context) -> None:
         )
 
 
-async def roll_back(context: Context, progress: execute.Progress) -> tuple[int, dict[str, str]]:
+def roll_back(context: Context, progress: execute.Progress) -> tuple[int, dict[str, str]]:
     """Take back every step that began, the last phase first. Returns how many were undone, and what is left: the hosts, each with
     the reason."""
     journal, plan = context.journal, context.plan
@@ -55,10 +54,10 @@ async def roll_back(context: Context, progress: execute.Progress) -> tuple[int, 
     inherited = [member.name for member in _there(journal, left) if _lock(context, member, left)]
     journal.write(journals.ROLLING_BACK)
     mirrors.remove(plan)
-    undone = await _undo_pending(context, progress, left)
+    undone = _undo_pending(context, progress, left)
     if not strays.among(journal, left) and (held := strays.to_release(journal)):
         _release(context, held, left)
-        undone += await _undo_pending(context, progress, left)
+        undone += _undo_pending(context, progress, left)
     for member in _there(journal, left):
         _unlock(context, member, left, inherited=member.name in inherited)
     if not left:
@@ -79,7 +78,7 @@ def skipped_hosts(journal: Journal) -> dict[str, str]:
     return {host: why for host, why in journal.absent.items() if host in owed}
 
 
-async def _undo_pending(context: Context, progress: execute.Progress, left: dict[str, str]) -> int:
+def _undo_pending(context: Context, progress: execute.Progress, left: dict[str, str]) -> int:
     """Undo what is pending on the hosts that are not ``left``, and add those that fail. Returns how many steps were undone."""
     journal, plan, undone = context.journal, context.plan, 0
     for kind, steps in pending(plan, journal):
@@ -97,7 +96,7 @@ async def _undo_pending(context: Context, progress: execute.Progress, left: dict
         if context.interrupted():
             raise execute.interruption(journal)
         progress.phase(0, 0, kind.undoing)
-        failures = await _undo_all(context, kind, possible, progress)
+        failures = _undo_all(context, kind, possible, progress)
         for step, err in failures:
             _leave(left, host_of(plan, step) or CLUSTER, err)
         undone += len(possible) - len(failures)
@@ -236,26 +235,27 @@ _BEFORE: dict[StepKind, tuple[tuple[str, StepKind], ...]] = {
 """What a rollback wrote down before adr 21: a title, and the step that it went by."""
 
 
-async def _undo_all(
+def _undo_all(
     context: Context, kind: StepType[Any, Any], steps: list[Step], progress: execute.Progress
 ) -> list[tuple[Step, Exception]]:
     """Undo some steps at the same time, or one after the other; all are let finish."""
     failures: list[tuple[Step, Exception]] = []
-    gate = anyio.CapacityLimiter(1 if kind.undone_in_turn else len(steps))
+    progress_lock = threading.Lock()
 
-    async def one(step: Step) -> None:
+    def report(step: Step, state: str, detail: str = "") -> None:
+        with progress_lock:
+            progress.step(step, state, detail)
+
+    def undo(step: Step) -> None:
         try:
-            async with gate:
-                progress.step(step, "begins", "")
-                await anyio.to_thread.run_sync(kind.undo, context, target_of(context.plan, step))
-            await anyio.to_thread.run_sync(context.journal.write, journals.UNDONE, step.id, step.member)
+            report(step, "begins")
+            kind.undo(context, target_of(context.plan, step))
+            context.journal.write(journals.UNDONE, step.id, step.member)
         except (RequorumError, OSError) as err:
             failures.append((step, err))
-            progress.step(step, "failed", str(err))
+            report(step, "failed", str(err))
             return
-        progress.step(step, "undone", "")
+        report(step, "undone")
 
-    async with anyio.create_task_group() as group:
-        for step in steps:
-            group.start_soon(one, step)
+    at_once(undo, steps, limit=1 if kind.undone_in_turn else execute.MAX_PARALLEL_STEPS)
     return failures

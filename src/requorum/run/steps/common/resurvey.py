@@ -8,8 +8,6 @@ from collections.abc import Sequence
 from dataclasses import replace
 from pathlib import Path
 
-import anyio.from_thread
-
 from requorum.errors import Refused, RequorumError, Unreachable
 from requorum.etcd.binaries import Binaries
 from requorum.evidence.leftovers import Around
@@ -47,7 +45,7 @@ def do(context: Context, _: None) -> LastLook:
     there is no plan any more."""
     agreed = without(context.journal.agreed, context.journal.left_out)
     readers = mirrors.for_survey(context)
-    survey = anyio.from_thread.run(survey_again, agreed, context.connections, context.programs, readers)
+    survey = survey_again(agreed, context.connections, context.programs, readers)
     gate_silent(survey)
     verdict = decide(survey)
     changed = f"etcd is fenced on {', '.join(member.name for member in context.members)}; no member's data was changed"
@@ -153,7 +151,7 @@ def witnesses(verdict: Verdict) -> tuple[str, ...]:
     )
 
 
-async def survey_again(
+def survey_again(
     plan: Plan, connections: Connections, binaries: Binaries | None, readers: Connections | None = None
 ) -> Survey:
     """Read every disk that a plan is about, in full; in the order of the first look, as findings name members in theirs."""
@@ -166,7 +164,7 @@ async def survey_again(
     at_hand = binaries or next((member.tools for member in plan.members if not member.deployment.supervised), None)
     cluster = plan.cluster.rsplit("-", 1)[0]
     inventory = Inventory(path=Path("/"), cluster=cluster, hosts=hosts, tools=None, snapshots=())
-    survey = await gather.survey_hosts(
+    survey = gather.survey_hosts(
         inventory, connections, at_hand, in_full=True, snapshots=plan.snapshots, readers=readers
     )
     members = tuple(_without_own(member, plan.run) for member in survey.members)

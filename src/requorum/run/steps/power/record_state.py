@@ -2,8 +2,6 @@
 
 from pathlib import Path
 
-import anyio.from_thread
-
 from requorum.evidence.model import Survey
 from requorum.evidence.shutdown_record import PowerOff
 from requorum.hosts.connection import Here
@@ -35,7 +33,7 @@ def by_hand(_: Plan, __: None) -> tuple[Line, ...]:
 def do(context: Context, _: None) -> PowerOff:
     """Raises RequorumError where an etcd runs again."""
     plan = context.plan
-    survey = anyio.from_thread.run(resurvey.survey_again, plan, context.connections, context.programs)
+    survey = resurvey.survey_again(plan, context.connections, context.programs)
     resurvey.gate_silent(survey)
     if running := [member.name for member in survey.members if runs_now(member)]:
         raise power.restarted(running)
