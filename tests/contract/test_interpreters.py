@@ -36,7 +36,7 @@ def reach(tmp_path, monkeypatch):
         monkeypatch.setenv("PATH", str(tmp_path), prepend=os.pathsep)
         with Connections({"host": Address(host="127.0.0.1", python=str(tmp_path / "configured"))}) as hosts:
             assert hosts["host"].call(net.clock)
-            assert not hosts["host"].bare
+            assert hosts["host"].has_python
 
     return through
 

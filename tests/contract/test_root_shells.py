@@ -40,7 +40,7 @@ def host(hosts, told):
 
 @pytest.fixture
 def shell(host):
-    assert host.bare
+    assert not host.has_python
     return host._connected()
 
 

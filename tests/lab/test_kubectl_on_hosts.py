@@ -25,7 +25,7 @@ def test_cordon_and_uncordon(host, server, python):
     (host.root / ADMIN.lstrip("/")).write_text(server.kubeconfig.read_text().replace(str(server.folder), ""))
     with host.sshd("127.0.0.1", ()), Connections({"node1": behind_bastion(host)}) as connections:
         kubectl = next(candidates("", [connections["node1"]]))
-        assert (kubectl.host.name, kubectl.host.bare) == ("node1", not python)
+        assert (kubectl.host.name, not kubectl.host.has_python) == ("node1", not python)
         for cordon in (True, False):
             cordons.change(kubectl, nodes.listed(kubectl), cordon=cordon)
             assert len(server.node_names(cordoned=cordon)) == COUNT

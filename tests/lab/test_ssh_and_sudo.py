@@ -165,7 +165,7 @@ def test_ssh_and_sudo(host: Host, name: str) -> None:
                 assert all(one in f"{caught.value.message} ({caught.value.hint})" for one in row.says)
                 return
             assert connection.call(net.clock) > 0
-            assert connection.bare == row.bare
+            assert connection.has_python != row.bare
             with connection.append_to("/root/sent") as file:
                 file.write(b"\0\xff\n" * 100_000)
             assert connection.call(files.read_file, Path("/root/sent")) == b"\0\xff\n" * 100_000

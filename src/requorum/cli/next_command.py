@@ -4,7 +4,7 @@ from collections.abc import Sequence
 
 from requorum import shellwords, state
 from requorum.deployments import kinds
-from requorum.evidence.model import Survey, Unknown
+from requorum.evidence.model import Survey
 from requorum.procedures import ahead, gates
 from requorum.proof import advice
 from requorum.verdict import model
@@ -45,11 +45,11 @@ def is_shut_down(survey: Survey, verdict: Verdict) -> bool:
 def starts(survey: Survey, verdict: Verdict) -> list[str]:
     """What starts each member that the verdict says is merely stopped."""
     return [
-        f"{kinds.by_hand(member.deployment).start(member.deployment)[-1]}   {shellwords.comment(f'on {member.host}')}"
+        f"{kinds.by_hand(member.known_deployment).start(member.known_deployment)[-1]}   {shellwords.comment(f'on {member.host}')}"
         for member in survey.members
         if member.name in verdict.startable
-        and not isinstance(member.deployment, Unknown)
-        and not (member.deployment.fenced_by or ahead.why(survey, member))
+        and member.known_deployment
+        and not (member.known_deployment.fenced_by or ahead.why(survey, member))
     ]
 
 

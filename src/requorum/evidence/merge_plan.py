@@ -24,7 +24,6 @@ from requorum.evidence.model import (
     Piece,
     Run,
     TermRun,
-    Unknown,
 )
 from requorum.evidence.ranges import minus
 from requorum.evidence.timelines import agrees, heads
@@ -63,26 +62,18 @@ def routes(
 
     Best is what leads furthest; then the db that leaves least to replay. The dbs of members ``without`` do not count.
     """
-    clusters = sorted({member.log.cluster_id for member in members if isinstance(member.log, LogEvidence)})
+    clusters = sorted({member.wal.cluster_id for member in members if member.wal})
     found = []
     for cluster in clusters:
-        group = [
-            member for member in members if isinstance(member.log, LogEvidence) and member.log.cluster_id == cluster
-        ]
-        own = [
-            member for member in members if member in group or (isinstance(member.log, Unknown) and len(clusters) == 1)
-        ]
+        group = [member for member in members if member.wal and member.wal.cluster_id == cluster]
+        own = [member for member in members if member in group or (member.wal is None and len(clusters) == 1)]
         own = [member for member in own if member.name not in without]
         for head in heads(group, forks):
             along = [member for member in group if agrees(member, head, forks)]
-            best = _best(head, along, [member for member in own if member in along or isinstance(member.log, Unknown)])
+            best = _best(head, along, [member for member in own if member in along or member.wal is None])
             if best is not None:
                 found.append(best)
-    elsewhere = {
-        member.name: member.log.wal_dir
-        for member in members
-        if isinstance(member.log, LogEvidence) and member.log.cut_by_etcd
-    }
+    elsewhere = {member.name: member.wal.wal_dir for member in members if member.wal and member.wal.cut_by_etcd}
     return tuple(
         replace(route, pieces=tuple(replace(piece, wal_dir=elsewhere.get(piece.member, "")) for piece in route.pieces))
         for route in found
@@ -90,8 +81,8 @@ def routes(
 
 
 def _log(member: MemberEvidence) -> LogEvidence:
-    assert isinstance(member.log, LogEvidence)
-    return member.log
+    assert member.wal
+    return member.wal
 
 
 def _best(followed: MemberEvidence, group: Sequence[MemberEvidence], bases: Sequence[MemberEvidence]) -> Route | None:
@@ -100,9 +91,9 @@ def _best(followed: MemberEvidence, group: Sequence[MemberEvidence], bases: Sequ
     sound = [
         member
         for member in bases
-        if isinstance(member.db, DbEvidence)
-        and member.db.sound
-        and _lies_on(member.db, stretches)
+        if member.readable_db
+        and member.readable_db.sound
+        and _lies_on(member.readable_db, stretches)
         and _kind(member) not in _NO_BASE
     ]
     whole = [member for member in sound if _kind(member) != "altered"]
@@ -121,10 +112,10 @@ def _furthest(
     found: list[Route | None] = []
     reached = 0
     for base in bases:
-        assert isinstance(base.db, DbEvidence)
-        reached = max(reached, base.db.applied_index)
+        assert base.readable_db
+        reached = max(reached, base.readable_db.applied_index)
         near = stretches if base is followed else _nearest(base, stretches)
-        found.append(_route(followed.name, base, base.db.applied_index, near))
+        found.append(_route(followed.name, base, base.readable_db.applied_index, near))
     alone = _route(followed.name, None, 0, stretches) if empty else None
     found.append(alone if alone is not None and alone.to_index > reached else None)
     return max(
@@ -147,7 +138,7 @@ _NO_BASE = ("refuted", "unclear")
 
 
 def _kind(member: MemberEvidence) -> str:
-    footing = member.db.footing if isinstance(member.db, DbEvidence) else None
+    footing = member.readable_db.footing if member.readable_db else None
     return footing.kind if isinstance(footing, Footing) else ""
 
 
@@ -246,11 +237,11 @@ def _missing(other: MemberEvidence, known: Sequence[_Stretch], first: int, last:
 
 def _nearest(base: MemberEvidence, stretches: Sequence[_Stretch]) -> list[_Stretch]:
     """The same history, from the base's own log where that holds it: then less has to be fetched from elsewhere."""
-    if not isinstance(base.log, LogEvidence):
+    if base.wal is None:
         return list(stretches)
     proven = [stretch for stretch in stretches if stretch.proven]
-    index = last_shared(base.log.runs, proven)
-    if not index or _contradicts(base.log.runs, proven, index):
+    index = last_shared(base.wal.runs, proven)
+    if not index or _contradicts(base.wal.runs, proven, index):
         return list(stretches)
     why = f"same term as the highest log at entry {index}"
     own = _missing(base, [], 1, index, why)

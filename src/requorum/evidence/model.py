@@ -7,7 +7,7 @@ hexadecimal). What is not known is :class:`Unknown` with the reason, never ``Non
 from __future__ import annotations
 
 from dataclasses import dataclass, field
-from typing import Literal
+from typing import Literal, TypeVar
 
 from requorum.deployments.config import MemberConfig as MemberConfig
 from requorum.deployments.config import Setting as Setting
@@ -27,6 +27,8 @@ from requorum.evidence.shutdown_record import PowerOff
 from requorum.hosts.ssh.address import HERE as HERE
 from requorum.hosts.ssh.address import Address as Address
 
+T = TypeVar("T")
+
 SCHEMA = "requorum/Survey/v1"
 
 
@@ -36,6 +38,11 @@ class Unknown:
 
     unknown: str
     code: UnknownCode = "unspecified"
+
+
+def known(value: T | Unknown) -> T | None:
+    """Return ``value``, or None if it is :class:`Unknown`."""
+    return None if isinstance(value, Unknown) else value
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -147,6 +154,16 @@ class DbEvidence:
     restored_revision: int = 0
 
     @property
+    def status(self) -> Checked | None:
+        """The hash and key counts, or None if the db was not read in full."""
+        return known(self.checked)
+
+    @property
+    def alignment(self) -> Footing | None:
+        """Where the db's data ends in its WAL, or None if that is unknown."""
+        return known(self.footing)
+
+    @property
     def sound(self) -> bool:
         """Nothing wrong was found, in whatever was read of it."""
         return not self.faults and (isinstance(self.checked, Unknown) or not self.checked.gaps)
@@ -230,6 +247,15 @@ class LogEvidence:
     def last(self) -> tuple[int, int]:
         """(term, index), the order in which raft compares logs."""
         return self.last_term, self.last_index
+
+    @property
+    def end_index(self) -> int:
+        """The index of the last entry, including unreadable entries."""
+        return max([self.last_index, *(entries.last for entries in self.unreadable)])
+
+    def term_at(self, index: int) -> int:
+        """Return the term of entry ``index``, or 0 if the entry was not read."""
+        return next((entries.term for entries in self.runs if entries.first <= index <= entries.last), 0)
 
     @property
     def cut_by_etcd(self) -> bool:
@@ -469,6 +495,62 @@ class MemberEvidence:
     power_off: PowerOff | Unknown = Unknown(code="absent", unknown="")
     power_off_here: PowerOff | Unknown = Unknown(code="absent", unknown="")
 
+    @property
+    def wal(self) -> LogEvidence | None:
+        """The WAL, or None if it could not be read."""
+        return known(self.log)
+
+    @property
+    def readable_db(self) -> DbEvidence | None:
+        """The db, even if it is damaged, or None if it could not be read."""
+        return known(self.db)
+
+    @property
+    def sound_db(self) -> DbEvidence | None:
+        """The db, or None if it is damaged or could not be read."""
+        db = self.readable_db
+        return db if db and db.sound else None
+
+    @property
+    def replay(self) -> Tail | None:
+        """The result of replaying the WAL onto the db, or None if it is unknown."""
+        return known(self.tail)
+
+    @property
+    def status(self) -> LiveEvidence | None:
+        """The status that the running member reported, or None if it did not respond."""
+        return known(self.live)
+
+    @property
+    def known_config(self) -> MemberConfig | None:
+        """The etcd configuration, or None if it is unknown."""
+        return known(self.config)
+
+    @property
+    def known_deployment(self) -> Deployment | None:
+        """The deployment, or None if it is unknown."""
+        return known(self.deployment)
+
+    @property
+    def known_process(self) -> ProcessEvidence | None:
+        """The processes that use the member's files, or None if they could not be listed."""
+        return known(self.process)
+
+    @property
+    def layout(self) -> Place | None:
+        """The directories and their free space, or None if they are unknown."""
+        return known(self.place)
+
+    @property
+    def leftovers(self) -> Around | None:
+        """The stray files in and next to the data dir, or None if it was not scanned."""
+        return known(self.around)
+
+    @property
+    def binaries(self) -> Binaries | None:
+        """The etcd binaries for this member, or None if none were found."""
+        return known(self.tools)
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Service:
@@ -523,6 +605,17 @@ class SnapshotEvidence:
     host: str
     db: DbEvidence | Unknown
     found: bool = False
+
+    @property
+    def readable_db(self) -> DbEvidence | None:
+        """The db, even if it is damaged, or None if it could not be read."""
+        return known(self.db)
+
+    @property
+    def sound_db(self) -> DbEvidence | None:
+        """The db, or None if it is damaged or could not be read."""
+        db = self.readable_db
+        return db if db and db.sound else None
 
     @property
     def name(self) -> str:

@@ -6,7 +6,7 @@ removed the deletes just before it. So after a cleanup, or a restore by hand, a 
 
 from collections.abc import Iterator, Sequence
 
-from requorum.evidence.leftovers import Around, FoundRun
+from requorum.evidence.leftovers import FoundRun
 from requorum.evidence.model import DbEvidence, LogEvidence, MemberEvidence
 
 LEAST_BUMP = 1_000_000
@@ -57,4 +57,4 @@ def at_most(count: int) -> str:
 
 
 def _runs(member: MemberEvidence) -> Iterator[FoundRun]:
-    yield from member.around.runs if isinstance(member.around, Around) else ()
+    yield from member.leftovers.runs if member.leftovers else ()

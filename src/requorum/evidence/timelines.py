@@ -8,7 +8,7 @@ cluster that was bootstrapped again, a quorum of disks that had forgotten what t
 
 from collections.abc import Sequence
 
-from requorum.evidence.model import DbEvidence, Footing, Fork, LogEvidence, MemberEvidence, Run, Tail, TermRun
+from requorum.evidence.model import DbEvidence, Fork, LogEvidence, MemberEvidence, Run, TermRun
 from requorum.evidence.ranges import count, union, within
 
 
@@ -18,13 +18,13 @@ def known_commit(member: MemberEvidence) -> int:
     if not isinstance(log, LogEvidence):
         return 0
     commit = min(log.commit, max([log.last_index, *(run.last for run in log.unreadable)]))
-    if isinstance(db, DbEvidence) and db.sound and isinstance(db.footing, Footing):
-        if db.footing.kind in ("records", "start"):
-            commit = max(commit, min(db.consistent_index, log.last_index), db.footing.index)
-        elif db.footing.kind == "beyond":
-            commit = max(commit, log.last_index + db.footing.extra)
-        elif db.footing.kind in ("moved", "unclear"):
-            commit = max(commit, db.footing.index)
+    if isinstance(db, DbEvidence) and db.sound and db.alignment:
+        if db.alignment.kind in ("records", "start"):
+            commit = max(commit, min(db.consistent_index, log.last_index), db.alignment.index)
+        elif db.alignment.kind == "beyond":
+            commit = max(commit, log.last_index + db.alignment.extra)
+        elif db.alignment.kind in ("moved", "unclear"):
+            commit = max(commit, db.alignment.index)
     return commit
 
 
@@ -54,13 +54,13 @@ def highest_revision(member: MemberEvidence) -> int:
     """The revision that a member's disk may come to at most: each entry behind its db that may be a write, or that nobody can
     read, counts as one."""
     index, revision = 0, 1
-    if isinstance(member.db, DbEvidence) and member.db.sound:
-        index, revision = member.db.applied_index, member.db.revision
-        if isinstance(member.tail, Tail):
-            index, revision = member.tail.to_index, max(revision, member.tail.revision)
-    if not isinstance(member.log, LogEvidence):
+    if member.readable_db and member.readable_db.sound:
+        index, revision = member.readable_db.applied_index, member.readable_db.revision
+        if member.replay:
+            index, revision = member.replay.to_index, max(revision, member.replay.revision)
+    if member.wal is None:
         return revision
-    log = member.log
+    log = member.wal
     end = max([log.last_index, *(run.last for run in log.unreadable)])
     untold = [Run(first=index + 1, last=min(end, log.classified_above))] if index < log.classified_above else []
     held = union(within(log.possible_writes, index + 1, end), within(log.unreadable, index + 1, end), untold)
@@ -69,27 +69,27 @@ def highest_revision(member: MemberEvidence) -> int:
 
 def founded(members: Sequence[MemberEvidence]) -> int:
     """How many entries name the founders, as far as a log that is left tells."""
-    return max((len(member.log.founders) for member in members if isinstance(member.log, LogEvidence)), default=0)
+    return max((len(member.wal.founders) for member in members if member.wal), default=0)
 
 
 def of_one_log(member: MemberEvidence, other: MemberEvidence, forks: Sequence[Fork]) -> bool:
     """Whether two members' logs share an entry, by index and term, before any that is known to differ: then they share all before
     it."""
-    if not isinstance(member.log, LogEvidence) or not isinstance(other.log, LogEvidence):
+    if member.wal is None or other.wal is None:
         return False
     same = (fork_of(member, other, forks) or 1 << 62) - 1
-    return member.log.cluster_id == other.log.cluster_id and any(
+    return member.wal.cluster_id == other.wal.cluster_id and any(
         mine.term == its.term and max(mine.first, its.first) <= min(mine.last, its.last, same)
-        for mine in member.log.runs
-        for its in other.log.runs
+        for mine in member.wal.runs
+        for its in other.wal.runs
     )
 
 
 def fork_of(member: MemberEvidence, other: MemberEvidence, forks: Sequence[Fork]) -> int:
     """The first entry at which two members' logs are known to differ, by its term or by what it holds; 0 for none."""
-    if not isinstance(member.log, LogEvidence) or not isinstance(other.log, LogEvidence):
+    if member.wal is None or other.wal is None:
         return 0
-    indexes = [_terms_differ(_terms_of(member, member.log), _terms_of(other, other.log))]
+    indexes = [_terms_differ(_terms_of(member, member.wal), _terms_of(other, other.wal))]
     for fork in forks:
         mine = [number for number, group in enumerate(fork.groups) if member.name in group]
         theirs = [number for number, group in enumerate(fork.groups) if other.name in group]
@@ -104,12 +104,12 @@ def applied_alike(
     """Up to which entry ``other``'s log surely holds what a member has applied to its db: what is known to be committed there,
     and what both hold under one term. 0 for another cluster's log, or another history's. Where the member's own log is gone,
     its db tells by its term, if the logs are of one cluster ``only``."""
-    if isinstance(member.log, LogEvidence):
-        if member.log.cluster_id != log.cluster_id or fork_of(other, member, forks):
+    if member.wal:
+        if member.wal.cluster_id != log.cluster_id or fork_of(other, member, forks):
             return 0
         both = [
             min(mine.last, theirs.last)
-            for mine in member.log.runs
+            for mine in member.wal.runs
             for theirs in log.runs
             if mine.term == theirs.term and max(mine.first, theirs.first) <= min(mine.last, theirs.last)
         ]
@@ -124,12 +124,12 @@ def _terms_of(member: MemberEvidence, log: LogEvidence) -> tuple[TermRun, ...]:
     """The terms of a log's entries, and of one that cannot be read there any more where the db is at it, and its records are tied
     to the rest."""
     db = member.db
-    if not isinstance(db, DbEvidence) or not db.sound or not db.term or not isinstance(db.footing, Footing):
+    if not isinstance(db, DbEvidence) or not db.sound or not db.term or db.alignment is None:
         return log.runs
     index = db.applied_index
     read = any(run.first <= index <= run.last for run in log.runs)
     if (
-        db.footing.kind not in ("records", "beyond")
+        db.alignment.kind not in ("records", "beyond")
         or read
         or index <= max((run.last for run in log.runs if run.term > db.term), default=0)
     ):
@@ -162,9 +162,9 @@ def rewritten(member: MemberEvidence, other: MemberEvidence, forks: Sequence[For
     fork = fork_of(member, other, forks)
     if not fork:
         return False
-    assert isinstance(member.log, LogEvidence)
-    assert isinstance(other.log, LogEvidence)
-    mine, theirs = ({run.term for run in log.runs if run.last >= fork} for log in (member.log, other.log))
+    assert member.wal
+    assert other.wal
+    mine, theirs = ({run.term for run in log.runs if run.last >= fork} for log in (member.wal, other.wal))
     return bool(mine & theirs)
 
 
@@ -183,7 +183,7 @@ def agrees(member: MemberEvidence, head: MemberEvidence, forks: Sequence[Fork]) 
 
 def heads(members: Sequence[MemberEvidence], forks: Sequence[Fork]) -> tuple[MemberEvidence, ...]:
     """The ends of all histories that the members' logs tell, the highest log first: one, unless they contradict each other."""
-    logs = [member for member in members if isinstance(member.log, LogEvidence)]
+    logs = [member for member in members if member.wal]
     logs.sort(key=lambda member: (_last(member), known_commit(member)), reverse=True)
     found: list[MemberEvidence] = []
     for member in logs:
@@ -193,5 +193,5 @@ def heads(members: Sequence[MemberEvidence], forks: Sequence[Fork]) -> tuple[Mem
 
 
 def _last(member: MemberEvidence) -> tuple[int, int]:
-    assert isinstance(member.log, LogEvidence)
-    return member.log.last
+    assert member.wal
+    return member.wal.last

@@ -49,8 +49,8 @@ class Connection(Protocol):
     """For the etcd on this host, if it denies a request."""
 
     @property
-    def bare(self) -> bool:
-        """Whether there is no Python there: much can be done all the same, but not all."""
+    def has_python(self) -> bool:
+        """Whether the host can run the agent. Without it, only the shell fallbacks are available."""
 
     @property
     def why_bare(self) -> str:
@@ -76,7 +76,7 @@ class Here:
     """This machine: functions are simply called."""
 
     local = True
-    bare = False
+    has_python = True
     why_bare = ""
     credentials: Credentials | None = None
 
@@ -164,9 +164,9 @@ class OverSsh:
             return result
 
     @property
-    def bare(self) -> bool:
-        """Whether there is no Python there."""
-        return isinstance(self._connected(), Shell)
+    def has_python(self) -> bool:
+        """Whether the host can run the agent."""
+        return not isinstance(self._connected(), Shell)
 
     def _connected(self) -> "Channel | Shell":
         """The agent there; a plain shell where there is no Python to run one."""

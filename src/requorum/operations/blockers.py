@@ -102,7 +102,7 @@ class Blockers:
             if not held:
                 return self.typed("rollback" if run.endswith(SHUTDOWN) else "resume", run)
             # Without Python a host cannot show that the holder's connection is gone.
-            unsure = any(lock.needs_take_over and self.world.connections[lock.host].bare for lock in held)
+            unsure = any(lock.needs_take_over and not self.world.connections[lock.host].has_python for lock in held)
             return self.typed("startup", *["--take-over"] * unsure)
         if (member := self.awaited(run)) and self._is_followed(run):
             return self.typed("member", "replace", member.name)

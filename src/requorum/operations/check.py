@@ -6,10 +6,7 @@ from dataclasses import dataclass, replace
 
 from requorum.errors import RequorumError
 from requorum.evidence.model import (
-    Binaries,
     Certificate,
-    LiveEvidence,
-    MemberConfig,
     Survey,
     is_power_run,
 )
@@ -73,7 +70,7 @@ def comparison(world: World, survey: Survey) -> tuple[Proof | None, str, Level, 
     asked = serving(world, survey)
     if not asked:
         return None, "", "info", False
-    learners = [one.live.member_id for one in survey.members if isinstance(one.live, LiveEvidence) and one.live.learner]
+    learners = [one.status.member_id for one in survey.members if one.status and one.status.learner]
     try:
         return compare(asked, later=learners), "", "info", False
     except Denied as err:
@@ -85,9 +82,9 @@ def comparison(world: World, survey: Survey) -> tuple[Proof | None, str, Level, 
 def serving(world: World, survey: Survey) -> list[Asked]:
     """The voters that serve, and how each is asked."""
     return [
-        Asked(host=world.connections[member.host], tools=member.tools, config=member.config)
+        Asked(host=world.connections[member.host], tools=member.binaries, config=member.known_config)
         for member in survey.members
-        if serves(member) and isinstance(member.tools, Binaries) and isinstance(member.config, MemberConfig)
+        if serves(member) and member.binaries and member.known_config
     ]
 
 
@@ -141,8 +138,8 @@ def _over_time(world: World, survey: Survey, proof: Proof | None) -> Iterator[Fi
         if past.fault:
             yield _not_checked(member.name, "suspensions and db growth", past.fault)
         yield from trends.sleep(member.name, past)
-        if isinstance(member.config, MemberConfig):
-            yield from trends.growth(member.name, past.samples, member.config.quota)
+        if member.known_config:
+            yield from trends.growth(member.name, past.samples, member.known_config.quota)
 
 
 def _kubernetes_certificates(world: World, survey: Survey) -> Iterator[Finding]:

@@ -13,7 +13,7 @@ from requorum import shellwords
 from requorum.deployments import kinds
 from requorum.deployments.run_names import is_power_run
 from requorum.errors import Refused, RequorumError, Unreachable, UsageError
-from requorum.evidence.model import Place, Survey
+from requorum.evidence.model import Survey
 from requorum.hosts.system import cleanup, files
 from requorum.operations import cleanup_remains, hosts, records, recover, run_hosts
 from requorum.operations import survey as surveys
@@ -221,9 +221,7 @@ def _runs_of(world: World, survey: Survey, local: Sequence[Plan], absent: dict[s
     """Return the runs on the cluster's hosts, and those on this machine that are about the same disks."""
     addresses = {host.name: host.address.host for host in world.inventory.hosts}
     disks = {
-        (member.host, addresses[member.host], member.place.data_dir)
-        for member in survey.members
-        if isinstance(member.place, Place)
+        (member.host, addresses[member.host], member.layout.data_dir) for member in survey.members if member.layout
     }
     reachable = replace(world.inventory, hosts=tuple(host for host in world.inventory.hosts if host.name not in absent))
     on_hosts = [run["run"] for run in takeover.known(reachable, world.connections)]

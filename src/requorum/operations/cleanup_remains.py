@@ -11,7 +11,7 @@ from pathlib import Path
 
 from requorum.deployments import kinds
 from requorum.errors import Refused, RequorumError
-from requorum.evidence.model import MemberEvidence, Place, Unknown
+from requorum.evidence.model import MemberEvidence, Unknown
 from requorum.hosts.system import cleanup, files
 from requorum.operations import hosts, records, run_hosts
 from requorum.operations import survey as surveys
@@ -95,12 +95,12 @@ def delete(remains: Remains) -> Cleaned:
     """Delete the run's pins and files. The directory with the plan goes last, so an interrupted cleanup can be repeated."""
     run, kept = remains.run, []
     for member in remains.members:
-        assert isinstance(member.place, Place)
-        assert not isinstance(member.deployment, Unknown)
-        host, place = remains.blockers.world.connections[member.host], member.place
+        assert member.layout
+        assert member.known_deployment
+        host, place = remains.blockers.world.connections[member.host], member.layout
         if traces.runs_pods(remains.blockers.survey, member.host):
             pin_images.unpin(host, run)
-        kinds.of(member.deployment).remove_set_aside(host, member.deployment, run)
+        kinds.of(member.known_deployment).remove_set_aside(host, member.known_deployment, run)
         for work in reversed(traces.work_dirs(place)):
             stays = host.call(cleanup.remove_run, work / run, Path(place.data_dir), Path(place.wal_dir))
             kept += [f"{member.host}: {path}" for path in stays]
@@ -131,10 +131,10 @@ def _newer(run: str, blockers: Blockers, members: Sequence[MemberEvidence], gone
 
 def _data(run: str, world: World, member: MemberEvidence) -> list[Location]:
     """Return the run's snapshots on a member's host, and its data dirs that are not empty."""
-    assert isinstance(member.place, Place)
+    assert member.layout
     host = world.connections[member.host]
     paths = [
-        work / run / name for work in traces.work_dirs(member.place) for name in host.call(files.names_in, work / run)
+        work / run / name for work in traces.work_dirs(member.layout) for name in host.call(files.names_in, work / run)
     ]
     return [
         Location(host=member.host, path=str(path))

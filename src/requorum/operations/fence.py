@@ -11,7 +11,7 @@ from requorum.deployments import controlplane, kinds, kubelet
 from requorum.deployments.run_names import held_by, is_power_run
 from requorum.deployments.values import BY_HAND
 from requorum.errors import Locked, Refused, RequorumError, Unreachable, UsageError
-from requorum.evidence.model import Binaries, HostEvidence, MemberEvidence, Place, Survey, Unknown
+from requorum.evidence.model import HostEvidence, MemberEvidence, Survey, Unknown
 from requorum.hosts.connection import Connection
 from requorum.hosts.parallel import at_once
 from requorum.hosts.system import files, systemd
@@ -105,7 +105,7 @@ def _lift_run(survey: Survey, run: str, connection: Connection, target: Target) 
 def _own(survey: Survey) -> tuple[str, ...]:
     """The names of the fences by hand that members of this cluster have. What else is fenced on their hosts by another name is
     another cluster's, which needs kubelet and the API servers stopped as well."""
-    runs = [member.deployment.fenced_by for member in survey.members if not isinstance(member.deployment, Unknown)]
+    runs = [member.known_deployment.fenced_by for member in survey.members if member.known_deployment]
     return tuple(dict.fromkeys(run for run in runs if run.startswith(BY_HAND)))
 
 
@@ -145,9 +145,9 @@ def _everywhere(
 
 
 def _gate_locked(connection: Connection, member: MemberEvidence) -> None:
-    if isinstance(member.place, Place) and connection.call(files.there, Path(member.place.work) / "lock.json"):
+    if member.layout and connection.call(files.there, Path(member.layout.work) / "lock.json"):
         with contextlib.suppress(RequorumError):
-            if is_power_run(lock.read_at(connection, Path(member.place.work) / "lock.json").get("run", "")):
+            if is_power_run(lock.read_at(connection, Path(member.layout.work) / "lock.json").get("run", "")):
                 return  # a shutdown or a startup lifts no fence but its own
         raise Locked(f"{member.name} is locked by a run, which has fenced it already", hint="requorum status")
 
@@ -174,7 +174,7 @@ def _fence(run: str, connection: Connection, target: Target) -> str:
     kind.fence(connection, target.deployment, by or run)
     folders = [Path(folder) for folder in dict.fromkeys((target.data_dir, target.wal_dir)) if folder]
     kind.stop(connection, target.deployment, folders)
-    etcd = target.tools.etcd if isinstance(target.tools, Binaries) else "etcd"
+    etcd = target.binaries.etcd if target.binaries else "etcd"
     kind.prove_fence(connection, target.deployment, Path(etcd), folders)
     return f"fenced {', '.join(['etcd', *notes])}" if not by else f"fenced already by {by}"
 
@@ -182,16 +182,16 @@ def _fence(run: str, connection: Connection, target: Target) -> str:
 def _release_leftovers(is_finished: leftover_fences.IsFinished, connection: Connection, target: Target) -> list[str]:
     """Remove what finished runs left on a host, except etcd's fence, and return what was released."""
     released = leftover_fences.release(connection, is_finished) if _on_systemd(target) else []
-    if isinstance(target, HostEvidence) or isinstance(target.deployment, Unknown):
+    if isinstance(target, HostEvidence) or target.known_deployment is None:
         return released
-    fenced = is_finished(target.deployment.fenced_by)
-    if isinstance(target.place, Place) and (run := leftover_fences.stale_lock(connection, target.place, is_finished)):
-        if not fenced and kubelet.UNIT in target.deployment.units:  # a fenced pod needs its image pinned
+    fenced = is_finished(target.known_deployment.fenced_by)
+    if target.layout and (run := leftover_fences.stale_lock(connection, target.layout, is_finished)):
+        if not fenced and kubelet.UNIT in target.known_deployment.units:  # a fenced pod needs its image pinned
             pin_images.unpin(connection, run)
-        connection.call(files.remove_made, Path(target.place.work, "lock.json"))
+        connection.call(files.remove_made, Path(target.layout.work, "lock.json"))
         released.append("the lock")
     if fenced:
-        raise _EtcdKeptError(target.deployment.fenced_by, released)
+        raise _EtcdKeptError(target.known_deployment.fenced_by, released)
     return released
 
 
@@ -217,8 +217,8 @@ def _lift(names: Sequence[str], is_finished: leftover_fences.IsFinished, connect
         if by:
             wanted = target.deployment.wanted
             kind.put_back(connection, target.deployment, by)
-            if wanted and isinstance(target.tools, Binaries):
-                kind.start(connection, target.deployment, Path(target.tools.etcd))
+            if wanted and target.binaries:
+                kind.start(connection, target.deployment, Path(target.binaries.etcd))
             by_hand = "" if target.deployment.supervised else " (start it as you did before: nothing here does)"
             notes.append(f"etcd{by_hand}")
     if _on_systemd(target):
@@ -237,5 +237,5 @@ def _lift(names: Sequence[str], is_finished: leftover_fences.IsFinished, connect
 
 def _on_systemd(target: Target) -> bool:
     return isinstance(target, HostEvidence) or (
-        not isinstance(target.deployment, Unknown) and target.deployment.supervised
+        target.known_deployment is not None and target.known_deployment.supervised
     )

@@ -11,7 +11,6 @@ from pathlib import Path
 
 from requorum.deployments import kinds
 from requorum.errors import Locked, Refused, RequorumError, StoppedMidway
-from requorum.evidence.model import LiveEvidence
 from requorum.hosts.connection import Connection
 from requorum.hosts.system import processes
 from requorum.operations import plan as plans
@@ -59,7 +58,7 @@ def harden(world: World, operator: Operator, *, restart: bool = False) -> Iterat
         members.append(recover.planned_member(seen, "keep", "", judged.survey, "", run))
         _gate_free(world.connections[seen.host], members[-1])
     wanted = [member for member in members if restart or not _restarts(member)]
-    voters = sum(isinstance(one.live, LiveEvidence) and not one.live.learner for one in judged.survey.members)
+    voters = sum(one.status is not None and not one.status.learner for one in judged.survey.members)
     if wanted:
         operator.gate(_question(wanted, voters), judged.verdict.cluster)
     if any(map(_restarts, wanted)):

@@ -12,7 +12,7 @@ from requorum.etcdfiles.faults import EtcdFileError
 from requorum.etcdfiles.raft import snapfile
 from requorum.etcdfiles.wal import waldir
 from requorum.etcdfiles.wal.waldir import Log
-from requorum.evidence.model import Checked, DbEvidence, Fault, LogEvidence, Unknown
+from requorum.evidence.model import DbEvidence, Fault, LogEvidence, Unknown
 from requorum.survey.readers import data_dir, wal
 
 MOST_LISTED = 10_000
@@ -52,7 +52,7 @@ def _db(path: Path, verify: bool) -> dict[str, Any]:
 def _faults(db: DbEvidence | Unknown) -> list[Fault]:
     if isinstance(db, Unknown):
         return []
-    gaps = db.checked.gaps if isinstance(db.checked, Checked) else ()
+    gaps = db.status.gaps if db.status else ()
     lost = [
         Fault(path=db.path, offset=0, kind="gap", detail=f"no record of revisions {run.first} to {run.last} is left")
         for run in gaps
@@ -62,9 +62,9 @@ def _faults(db: DbEvidence | Unknown) -> list[Fault]:
 
 def _status(db: DbEvidence | Unknown) -> dict[str, Any] | None:
     """What ``etcdutl snapshot status -w json`` prints; ``liveKeys`` is what 3.6 calls totalKey."""
-    if isinstance(db, Unknown) or isinstance(db.checked, Unknown):
+    if isinstance(db, Unknown) or db.status is None:
         return None
-    checked = db.checked
+    checked = db.status
     return {
         "hash": int(checked.hash, 16),
         "revision": checked.revision,

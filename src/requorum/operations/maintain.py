@@ -18,7 +18,7 @@ from requorum.etcd import versions
 from requorum.etcdfiles import datadir
 from requorum.etcdfiles.faults import EtcdFileError
 from requorum.etcdfiles.mvcc.usage import Usage
-from requorum.evidence.model import DbEvidence, LiveEvidence, Survey
+from requorum.evidence.model import Survey
 from requorum.hosts.parallel import at_once
 from requorum.hosts.system import files, flock, processes
 from requorum.hosts.timeouts import seconds_for
@@ -124,8 +124,8 @@ def maintain(
 
 def _alarmed(survey: Survey, kind: str) -> bool:
     """By what the members answer; by their dbs where none does."""
-    answers = [member.live.errors for member in survey.members if isinstance(member.live, LiveEvidence)]
-    said = answers or [member.db.alarms for member in survey.members if isinstance(member.db, DbEvidence)]
+    answers = [member.status.errors for member in survey.members if member.status]
+    said = answers or [member.readable_db.alarms for member in survey.members if member.readable_db]
     return any(kind in text for texts in said for text in texts)
 
 
@@ -141,13 +141,13 @@ def _known_faults(proof: Proof) -> tuple[str, ...]:
 
 def _learners(survey: Survey) -> Iterator[Reason]:
     for member in survey.members:
-        if isinstance(member.live, LiveEvidence) and member.live.learner:
+        if member.status and member.status.learner:
             yield (
                 Reason(
                     code="learner",
                     subject=member.name,
                     text=f"{member.name} is a learner: etcd defragments none, and a full one raises NOSPACE again. "
-                    f"Type etcdctl member promote {member.live.member_id:x} (or remove), then requorum maintain again",
+                    f"Type etcdctl member promote {member.status.member_id:x} (or remove), then requorum maintain again",
                 )
             )
 
@@ -156,7 +156,7 @@ def _gate_corrupt(world: World, survey: Survey) -> None:
     """The alarm may name the member that noticed, so the hashes say who differs."""
     if not _alarmed(survey, alarms.CORRUPT):
         return
-    hashes = {one.name: one.live.hash for one in survey.members if isinstance(one.live, LiveEvidence) and one.live.hash}
+    hashes = {one.name: one.status.hash for one in survey.members if one.status and one.status.hash}
     asked = check.serving(world, survey)
     disarm = f"etcdctl {shellwords.join(asked[0].flags if asked else ())} alarm disarm"
     common, count = next(iter(Counter(hashes.values()).most_common()), ("", 0))
@@ -179,7 +179,7 @@ def _gate_corrupt(world: World, survey: Survey) -> None:
 def _gate_loop(judged: SurveyAndVerdict, looping: Sequence[PlanMember]) -> None:
     """Only what kubelet would start by itself in some minutes is started."""
     sound = judged.verdict.kind in (model.HEALTHY, model.REPLACE_MEMBERS, model.START_AS_IS)
-    stopped = [one for one in judged.survey.members if not isinstance(one.live, LiveEvidence)]
+    stopped = [one for one in judged.survey.members if one.status is None]
     if not sound or any(map(why_not, stopped)) or any(member.deployment.fenced_by for member in looping):
         raise _unwell(judged)
 
@@ -239,7 +239,7 @@ def _alone(world: World, members: Sequence[PlanMember]) -> None:
     for member in members:
         host, path = world.connections[member.host], lock.path_of(member).with_name(lock.BUSY)
         host.call(files.make_dir, path.parent)
-        if not host.bare and (other := host.call(flock.hold, str(path))):
+        if host.has_python and (other := host.call(flock.hold, str(path))):
             raise Locked(f"another command is at work on {member.name}: {other}", hint="let it end first")
         host.hold(str(path))
 
@@ -254,7 +254,7 @@ def _size(member: Asked) -> DbSize:
 def _usage(members: Sequence[Asked]) -> tuple[Usage, ...]:
     for member in members:
         with contextlib.suppress(RequorumError, EtcdFileError, OSError):
-            if not member.host.bare:
+            if member.host.has_python:
                 return member.host.call(data_dir.read_usage, datadir.layout_of(member.config.data_dir).db)
     return ()
 

@@ -11,7 +11,7 @@ import msgspec
 
 from requorum.errors import Refused, RequorumError, UsageError
 from requorum.evidence import codec
-from requorum.evidence.model import DbEvidence, Peer, Survey
+from requorum.evidence.model import Peer, Survey
 from requorum.hosts.connection import Connection, Here
 from requorum.hosts.parallel import at_once
 from requorum.hosts.system import files
@@ -127,7 +127,7 @@ def gate_powered_off(world: World, survey: Survey, powered_off: Sequence[str]) -
     It is tried from here and from every host that was surveyed: the operator's own way may be what is broken.
     """
     hosts = {host.name: host for host in world.inventory.hosts}
-    peers = [peer for member in survey.members if isinstance(member.db, DbEvidence) for peer in member.db.peers]
+    peers = [peer for member in survey.members if member.readable_db for peer in member.readable_db.peers]
     nodes = names.of_survey(survey).nodes if powered_off else ()
     tried: list[Connection] = [Here("this machine")]
     tried += [world.connections[host.name] for host in survey.hosts if not host.unreachable]

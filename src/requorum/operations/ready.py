@@ -14,7 +14,7 @@ import msgspec
 from requorum import decoding
 from requorum.deployments import kubelet, name_resolution
 from requorum.errors import RequorumError
-from requorum.evidence.model import DbEvidence, HostEvidence, MemberEvidence, Survey, Unknown
+from requorum.evidence.model import HostEvidence, MemberEvidence, Survey
 from requorum.hosts.connection import SUDO_UNRESOLVED, Connection
 from requorum.hosts.parallel import at_once
 from requorum.hosts.ssh import client
@@ -109,7 +109,7 @@ def _room_here(survey: Survey) -> list[Finding]:
 
 
 def _largest_db(survey: Survey) -> int:
-    return max((member.db.file_size for member in survey.members if isinstance(member.db, DbEvidence)), default=0)
+    return max((member.readable_db.file_size for member in survey.members if member.readable_db), default=0)
 
 
 def last(inventory: Inventory) -> Ready | None:
@@ -207,7 +207,7 @@ def _facts(survey: Survey, host: HostEvidence, member: PlanMember | None) -> dic
         facts |= {
             "member": config.name,
             "etcd": f"{member.tools.version} ({member.deployment.kind})",
-            "programs": member.deployment.image or ("" if isinstance(seen.tools, Unknown) else seen.tools.folder),
+            "programs": member.deployment.image or ("" if seen.binaries is None else seen.binaries.folder),
             "configuration": ", ".join(member.deployment.files),
             "data dir": member.place.data_dir,
             "WAL dir": member.place.wal_dir,

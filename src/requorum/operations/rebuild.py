@@ -8,7 +8,7 @@ from dataclasses import replace
 from pathlib import Path
 
 from requorum.errors import Refused, RequorumError, UsageError
-from requorum.evidence.model import DbEvidence, Survey, Unknown
+from requorum.evidence.model import Survey
 from requorum.hosts.connection import Here
 from requorum.operations import plan as plans
 from requorum.operations import survey as surveys
@@ -94,9 +94,9 @@ def _gate_target(target: Path, read: Sequence[Path]) -> None:
 
 def _gate_dead(survey: Survey) -> None:
     for member in survey.members:
-        if not isinstance(member.process, Unknown) and member.process.running:
+        if member.known_process and member.known_process.running:
             raise Refused(
-                f"{member.data_dir}: a live process holds it (pid {', '.join(map(str, member.process.pids))})",
+                f"{member.data_dir}: a live process holds it (pid {', '.join(map(str, member.known_process.pids))})",
                 code="member-running",
                 hint="copy the data dir after etcd is stopped, or take a snapshot: etcdctl snapshot save",
             )
@@ -114,9 +114,9 @@ def _audited(survey: Survey, verdict: Verdict, built: Path) -> Audit:
     """Compare what was built with every db that counts."""
     names = witnesses(verdict)
     others = [
-        audit.Db(name=member.name, host=Here(), path=member.db.path)
+        audit.Db(name=member.name, host=Here(), path=member.readable_db.path)
         for member in survey.members
-        if member.name in names and isinstance(member.db, DbEvidence)
+        if member.name in names and member.readable_db
     ]
     return audit.audit(audit.Db(name="source", host=Here(), path=str(built)), others)
 

@@ -220,16 +220,13 @@ def by_state(journal: Journal) -> Iterator[None]:
     try:
         yield
     except BaseException as err:
-        inner = err
-        while isinstance(inner, BaseExceptionGroup) and len(inner.exceptions) == 1:
-            inner = inner.exceptions[0]
         if hints.has_changed(journal):
-            if isinstance(inner, KeyboardInterrupt):
+            if isinstance(err, KeyboardInterrupt):
                 raise execute.interruption(journal) from err
-            if isinstance(inner, OSError) or (isinstance(inner, RequorumError) and inner.exit_code in _UNCHANGED):
-                raise _midway(journal, inner) from err
-        elif isinstance(inner, OSError):
-            raise RequorumError(execute.text_of(inner), changed="nothing was changed") from err
+            if isinstance(err, OSError) or (isinstance(err, RequorumError) and err.exit_code in _UNCHANGED):
+                raise _midway(journal, err) from err
+        elif isinstance(err, OSError):
+            raise RequorumError(execute.text_of(err), changed="nothing was changed") from err
         raise
 
 

@@ -2,7 +2,6 @@
 
 from collections.abc import Sequence
 
-from requorum.evidence.model import LiveEvidence
 from requorum.operations import check, recover, rollback
 from requorum.operations import plan as plans
 from requorum.operations import survey as surveys
@@ -39,7 +38,7 @@ def _plan(world: World, judged: SurveyAndVerdict, name: str, on: str, powered_of
         tools=world.programs.folder if world.programs else "",
         powered_off=plans.with_members(world, judged.survey, powered_off),
     )
-    answers = [member.live for member in judged.survey.members if isinstance(member.live, LiveEvidence)]
+    answers = [member.status for member in judged.survey.members if member.status]
     listed = [peer for answer in answers for peer in answer.members]
     live_guard.refuse_answering(made, listed, [world.connections[member.host] for member in made.members])
     return Planned(survey=judged.survey, verdict=judged.verdict, plan=runbook.written_out(made))

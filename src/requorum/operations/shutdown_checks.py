@@ -6,7 +6,7 @@ import time
 from collections.abc import Sequence
 
 from requorum.errors import RequorumError
-from requorum.evidence.model import DbEvidence, Survey
+from requorum.evidence.model import Survey
 from requorum.hosts.parallel import at_once, in_time
 from requorum.hosts.system import net
 from requorum.inventory.inventory import Host, neighbours
@@ -25,7 +25,7 @@ from requorum.verdict.cluster.wal_checks import runs_now
 def answering_unseen(world: World, survey: Survey) -> tuple[str, ...]:
     """The members whose hosts were not reached, and that answer their peers."""
     seen = [member for member in survey.members if procedure.understood(member)]
-    peers = {peer for member in seen if isinstance(member.db, DbEvidence) for peer in member.db.peers}
+    peers = {peer for member in seen if member.readable_db for peer in member.readable_db.peers}
     tried = [
         (peer.name, url)
         for peer in peers

@@ -9,7 +9,7 @@ from dataclasses import dataclass, replace
 
 from requorum.deployments import name_resolution
 from requorum.errors import Refused, RequorumError, StoppedMidway, Unreachable, UsageError
-from requorum.evidence.model import STARTUP, MemberConfig, Survey, Unknown
+from requorum.evidence.model import STARTUP, Survey, Unknown
 from requorum.hosts import machine
 from requorum.hosts.parallel import at_once
 from requorum.hosts.system import net
@@ -364,10 +364,12 @@ def _gate_obstacles(world: World, survey: Survey, names: Sequence[str]) -> None:
 def _lost_addresses(world: World, survey: Survey, names: Sequence[str]) -> Iterator[str]:
     for member in survey.members:
         by = member.deployment
-        if member.name not in names or isinstance(by, Unknown) or not isinstance(member.config, MemberConfig):
+        if member.name not in names or isinstance(by, Unknown) or member.known_config is None:
             continue
         on_host = not by.image or "kubelet.service" in by.units
-        for address in name_resolution.not_its_own(world.connections[member.host], member.config) if on_host else ():
+        for address in (
+            name_resolution.not_its_own(world.connections[member.host], member.known_config) if on_host else ()
+        ):
             yield (
                 f"{member.host} no longer has the address {address}, at which {member.name} listens (give it back; or change "
                 f"etcd's configuration, and type requorum recover)"

@@ -83,7 +83,7 @@ def _read(blockers: Blockers, host: HostEvidence) -> _Found:
         try:
             if isinstance(member.place, Unknown):
                 raise RequorumError(member.place.unknown)
-            configs = () if isinstance(member.deployment, Unknown) else member.deployment.files
+            configs = () if member.known_deployment is None else member.known_deployment.files
             found.entries = traces.run_entries(connection, member.place, configs)
         except (RequorumError, OSError) as err:
             found.faults.append(f"its locks and files may not all be listed: {err}")

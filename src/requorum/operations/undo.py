@@ -68,7 +68,7 @@ def _set_aside(context: Context) -> list[Holding]:
             hint="requorum survey shows what the cluster can be recovered from",
         )
     # A WAL can only be replayed on a host with Python.
-    return [replace(held, tail=None) if context.host(held.member).bare else held for held in aside]
+    return [replace(held, tail=None) if not context.host(held.member).has_python else held for held in aside]
 
 
 def _completeness(held: Holding) -> tuple[int, int, bool]:

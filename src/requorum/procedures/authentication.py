@@ -2,7 +2,7 @@
 
 from dataclasses import dataclass
 
-from requorum.evidence.model import DbEvidence, LiveEvidence, LogEvidence, Survey
+from requorum.evidence.model import Survey
 from requorum.reasons import Reason
 from requorum.verdict.model import Source
 
@@ -29,26 +29,23 @@ class UserStore:
 def user_store(survey: Survey, source: Source | None = None) -> UserStore:
     """Return the users of a rebuild from ``source``, or else those of the most up-to-date member."""
     dbs = [
-        (holder.host, holder.db)
+        (holder.host, holder.readable_db)
         for holders in (survey.members, survey.snapshots if source else ())
         for holder in holders
-        if isinstance(holder.db, DbEvidence) and holder.db.sound
-        if source is None or (holder.host, holder.db.path) == (source.host, source.db)
+        if holder.readable_db and holder.readable_db.sound
+        if source is None or (holder.host, holder.readable_db.path) == (source.host, source.db)
     ]
     host, db = max(dbs, key=lambda pair: pair[1].applied_index) if dbs else ("", None)
     index = db.applied_index if db else 0
     replays = source is None or source.to_index > source.from_index
-    logs = [member.log for member in survey.members if replays and isinstance(member.log, LogEvidence)]
+    logs = [member.wal for member in survey.members if replays and member.wal]
     # A merged WAL may reach further back than the entries that the survey has classified.
     merged = source is not None and source.kind == "merged log"
     enabled = (
         (db is not None and db.auth_enabled)
         or any(log.auth_enabled_at > index for log in logs)
-        or (merged and any(isinstance(other.db, DbEvidence) and other.db.auth_enabled for other in survey.members))
-        or (
-            source is None
-            and any(isinstance(other.live, LiveEvidence) and other.live.denied for other in survey.members)
-        )
+        or (merged and any(other.readable_db and other.readable_db.auth_enabled for other in survey.members))
+        or (source is None and any(other.status and other.status.denied for other in survey.members))
     )
     final = db is not None and not merged and all(log.users_changed_at <= index for log in logs)
     return UserStore(enabled=enabled, host=host, path=db.path if db else "", final=final)

@@ -4,7 +4,7 @@ from collections.abc import Sequence
 
 from requorum.errors import NoSource, Refused, Unreachable, UsageError
 from requorum.evidence.codes import HOLDS_NOTHING
-from requorum.evidence.model import LiveEvidence, MemberEvidence, Survey, Unknown
+from requorum.evidence.model import MemberEvidence, Survey, Unknown
 from requorum.procedures import ahead, names
 from requorum.reasons import Reason
 from requorum.shellwords import operand, quote
@@ -79,9 +79,7 @@ def how_to_decide(verdict: Verdict) -> str:
 
 def living(survey: Survey) -> tuple[str, ...]:
     """The members that answer with a leader: they serve, whatever the disks say of their quorum."""
-    return tuple(
-        member.name for member in survey.members if isinstance(member.live, LiveEvidence) and member.live.leader
-    )
+    return tuple(member.name for member in survey.members if member.status and member.status.leader)
 
 
 def fence_first(verdict: Verdict) -> str:
@@ -121,7 +119,7 @@ def _instead(survey: Survey, verdict: Verdict) -> str:
     ill = [
         member
         for member in survey.members
-        if not (isinstance(member.live, LiveEvidence) and member.live.leader) and not not_seen(survey, member)
+        if not (member.status and member.status.leader) and not not_seen(survey, member)
     ]
     if not ill:
         return words
@@ -154,7 +152,7 @@ def _gate_without(survey: Survey, without: Sequence[str]) -> None:
             hint="name fewer with --without, and mend the disks of the rest first",
         )
     for member in survey.members:
-        if member.name in without and not isinstance(member.process, Unknown) and member.process.running:
+        if member.name in without and member.known_process and member.known_process.running:
             raise Refused(
                 f"{member.name}'s etcd runs, and nothing would stop it (--without {quote(member.name)})",
                 code="member-running",
@@ -192,7 +190,7 @@ def _gate_configured(survey: Survey, without: Sequence[str]) -> None:
         if member.name in without:
             continue
         if member.place.obstacle:
-            read = "" if isinstance(member.log, Unknown) else ", its disk is read and counts all the same"
+            read = "" if member.wal is None else ", its disk is read and counts all the same"
             on = f"; or go on with the others{read}: --without {quote(member.name)}"
             enough = len(without) + 1 < majority(len(survey.members))
             raise Refused(

@@ -11,7 +11,7 @@ from urllib.parse import urlsplit
 
 from requorum.error_codes import ErrorCode
 from requorum.errors import UsageError
-from requorum.evidence.model import DbEvidence, LiveEvidence, LogEvidence, MemberConfig, MemberEvidence, Peer, Survey
+from requorum.evidence.model import MemberEvidence, Peer, Survey
 from requorum.procedures.model import Plan, PlanMember
 from requorum.verdict.cluster.identity import member_id
 from requorum.verdict.cluster.view import electorates
@@ -137,7 +137,7 @@ def of_plans(plans: Sequence[Plan], inventory: Mapping[str, str]) -> Names:
 def of_survey(survey: Survey) -> Names:
     """Return the hosts of a survey, those that it left out as powered off, and the members that their disks list."""
     nodes = _hosts(survey)
-    read = [member for member in survey.members if isinstance(member.config, MemberConfig)]
+    read = [member for member in survey.members if member.known_config]
     unread = _unread_hosts(survey, read)
     histories = electorates(survey)
     unsurveyed = {voter for history in histories for voter in history.unsurveyed}
@@ -172,9 +172,9 @@ def peers_of(members: Iterable[MemberEvidence]) -> list[Peer]:
     """Return every record of a member that these members have: live answers first, then dbs, then logs."""
     members = list(members)
     return [
-        *(peer for member in members if isinstance(member.live, LiveEvidence) for peer in member.live.members),
-        *(peer for member in members if isinstance(member.db, DbEvidence) for peer in member.db.peers),
-        *(peer for member in members if isinstance(member.log, LogEvidence) for peer in member.log.peers),
+        *(peer for member in members if member.status for peer in member.status.members),
+        *(peer for member in members if member.readable_db for peer in member.readable_db.peers),
+        *(peer for member in members if member.wal for peer in member.wal.peers),
     ]
 
 
@@ -193,13 +193,13 @@ def _hosts(survey: Survey) -> dict[str, Node]:
     """Return each host with what it says about itself, or else what the inventory says about it."""
     nodes = {host.name: Node(host=host.name, answers=not host.unreachable) for host in survey.hosts}
     for member in survey.members:
-        configured = isinstance(member.config, MemberConfig)
-        served = member.live.member_id if isinstance(member.live, LiveEvidence) else 0
+        configured = member.known_config is not None
+        served = member.status.member_id if member.status else 0
         nodes[member.host] = Node(
             host=member.host,
             members=(member.name,) if configured or member.name != member.host else (),
             ids=tuple(number for number in dict.fromkeys((served, member_id(member))) if number),
-            peer_urls=member.config.peer_urls if isinstance(member.config, MemberConfig) else (),
+            peer_urls=member.known_config.peer_urls if member.known_config else (),
             answers=member.reachable,
         )
     for off in survey.powered_off:
@@ -212,7 +212,7 @@ def _unread_hosts(survey: Survey, read: Sequence[MemberEvidence]) -> dict[str, s
     addresses = {host.name: {host.name.lower(), host.address.host.lower()} for host in survey.hosts}
     addresses |= {off.name: {off.name.lower(), off.address.lower()} for off in survey.powered_off}
     for member in survey.members:
-        own = addresses_of(member.config.peer_urls) if isinstance(member.config, MemberConfig) else set()
+        own = addresses_of(member.known_config.peer_urls) if member.known_config else set()
         addresses[member.host] = addresses.get(member.host, {member.host.lower()}) | own
     users = Counter(address for own in addresses.values() for address in own)
     return {
@@ -239,8 +239,8 @@ def _configured_name(urls: Sequence[str], records: Sequence[Peer], read: Sequenc
     entries = [
         entry.partition("=")
         for member in read
-        if isinstance(member.config, MemberConfig)
-        for entry in member.config.initial_cluster.split(",")
+        if member.known_config
+        for entry in member.known_config.initial_cluster.split(",")
     ]
     names = {name for name, _, url in entries if url in urls}
     elsewhere = {peer.name for peer in records if not set(peer.peer_urls) & set(urls)} | {

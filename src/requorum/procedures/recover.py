@@ -5,14 +5,11 @@ from dataclasses import replace
 
 from requorum.errors import Refused
 from requorum.etcd.versions import minor_of, numbers
-from requorum.evidence.leftovers import Around
 from requorum.evidence.model import (
     Binaries,
     DbEvidence,
     Deployment,
-    MemberConfig,
     MemberEvidence,
-    Place,
     Survey,
     Unknown,
     held_by,
@@ -118,7 +115,7 @@ def _without_python(survey: Survey, members: Sequence[PlanMember]) -> tuple[str,
 
 
 def _why_out(member: MemberEvidence) -> str:
-    return member.place.obstacle if isinstance(member.place, Place) else ""
+    return member.layout.obstacle if member.layout else ""
 
 
 def _made(
@@ -149,14 +146,14 @@ def _made(
 
 def _tools(evidence: MemberEvidence, survey: Survey, folder: str, run: str) -> Binaries:
     """etcd's programs for a member: those on its host; where there are none, the folder that they are brought to."""
-    if isinstance(evidence.tools, Binaries) and not evidence.tools.in_container:
-        return evidence.tools
-    assert not isinstance(evidence.place, Unknown)
+    if evidence.binaries and not evidence.binaries.in_container:
+        return evidence.binaries
+    assert evidence.layout
     version = versions.program_of(evidence, survey)
     if folder and minor_of(version) == minor_of(survey.etcd_version):
         version = survey.etcd_version  # those that the operator named are brought, not the image's
     if evidence.name in _without_tools(survey):
-        folder = f"{evidence.place.work}/{run}/tools"
+        folder = f"{evidence.layout.work}/{run}/tools"
     return Binaries(etcd=f"{folder}/etcd", etcdctl=f"{folder}/etcdctl", etcdutl=f"{folder}/etcdutl", version=version)
 
 
@@ -164,9 +161,9 @@ def _without_tools(survey: Survey) -> set[str]:
     return {
         member.name
         for member in survey.members
-        if (not isinstance(member.tools, Binaries) or member.tools.in_container)
-        and not isinstance(member.deployment, Unknown)
-        and member.deployment.supervised
+        if (member.binaries is None or member.binaries.in_container)
+        and member.known_deployment
+        and member.known_deployment.supervised
     }
 
 
@@ -192,7 +189,7 @@ def planned_member(evidence: MemberEvidence, role: str, why: str, survey: Survey
         place=evidence.place,
         was_running=_was_running(evidence),
         member_id=member_id(evidence),
-        stopped=not isinstance(evidence.process, Unknown) and not evidence.process.running,
+        stopped=evidence.known_process is not None and not evidence.known_process.running,
         tools=_tools(evidence, survey, tools, run),
         bring_tools=evidence.name in _without_tools(survey),
     )
@@ -200,9 +197,9 @@ def planned_member(evidence: MemberEvidence, role: str, why: str, survey: Survey
 
 def _was_running(evidence: MemberEvidence) -> bool:
     """Whether etcd is to run again after a rollback; a crash loop is found between two tries as well."""
-    if not isinstance(evidence.process, Unknown) and evidence.process.running:
+    if evidence.known_process and evidence.known_process.running:
         return True
-    return not isinstance(evidence.deployment, Unknown) and evidence.deployment.wanted
+    return evidence.known_deployment is not None and evidence.known_deployment.wanted
 
 
 def _start_plan(
@@ -418,16 +415,16 @@ def new_plan(
 
 
 def _runs_kept(survey: Survey) -> tuple[str, ...]:
-    found = [member.around for member in survey.members if isinstance(member.around, Around)]
+    found = [member.leftovers for member in survey.members if member.leftovers]
     return tuple(sorted({kept.run for one in found for kept in one.runs}))
 
 
 def _is_full(member: MemberEvidence) -> bool:
     """Whether a db has used up its quota. The alarm itself may stand in the log alone."""
-    if not isinstance(member.db, DbEvidence):
+    if member.readable_db is None:
         return False
-    quota = member.config.quota if isinstance(member.config, MemberConfig) else 0
-    return any("NOSPACE" in alarm for alarm in member.db.alarms) or 0 < quota <= member.db.total_size
+    quota = member.known_config.quota if member.known_config else 0
+    return any("NOSPACE" in alarm for alarm in member.readable_db.alarms) or 0 < quota <= member.readable_db.total_size
 
 
 def _gate_programs(members: Sequence[PlanMember], survey: Survey) -> None:

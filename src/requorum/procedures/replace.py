@@ -8,7 +8,6 @@ from requorum.evidence.majority import not_compared
 from requorum.evidence.model import (
     LiveEvidence,
     LogEvidence,
-    MemberConfig,
     MemberEvidence,
     Peer,
     Survey,
@@ -73,11 +72,11 @@ def replace_plan(
     _gate(survey, listed, old, target, name, on, powered_off)
     if refusal := settings.coded_refusal(survey, [target]):
         raise Refused(refusal.text, code=refusal.code, hint=refusal.hint)
-    assert isinstance(target.config, MemberConfig)
+    assert target.known_config
     stay = [peer for peer in listed if peer is not old]
-    urls = target.config.peer_urls
+    urls = target.known_config.peer_urls
     joins = [f"{peer.name}={url}" for peer in stay for url in peer.peer_urls if peer.name]
-    joins += [f"{target.config.name}={url}" for url in urls]
+    joins += [f"{target.known_config.name}={url}" for url in urls]
     members.append(planned_member(target, "replace", why_down(survey, name), survey, tools, run))
     plan = with_warnings(
         replace(
@@ -104,7 +103,7 @@ def _with_listed_names(survey: Survey, known: names.Names) -> Survey:
     taken = {member.name for member in survey.members}
     members = (
         replace(member, name=listed[member.host])
-        if isinstance(member.config, Unknown) and listed[member.host] not in taken
+        if member.known_config is None and listed[member.host] not in taken
         else member
         for member in survey.members
     )
@@ -112,7 +111,7 @@ def _with_listed_names(survey: Survey, known: names.Names) -> Survey:
 
 
 def _revision(live: Sequence[MemberEvidence]) -> int:
-    return max(member.live.revision for member in live if isinstance(member.live, LiveEvidence))
+    return max(member.status.revision for member in live if member.status)
 
 
 def _lost(survey: Survey, name: str, powered_off: Sequence[str]) -> str:
@@ -209,7 +208,7 @@ def _departing(plan: Plan) -> tuple[None, ...]:
 
 def _is_corrupt(survey: Survey, member: MemberEvidence, listed: Sequence[Peer]) -> bool:
     """Whether a CORRUPT alarm stands, and a majority has one hash where this member has another."""
-    answers = {one.name: one.live for one in survey.members if isinstance(one.live, LiveEvidence)}
+    answers = {one.name: one.status for one in survey.members if one.status}
     own = answers.pop(member.name).hash
     others = [live.hash for live in answers.values() if live.hash != own and live.hash.split()[1:] == own.split()[1:]]
     alarmed = any("CORRUPT" in error for live in answers.values() for error in live.errors)
@@ -218,21 +217,21 @@ def _is_corrupt(survey: Survey, member: MemberEvidence, listed: Sequence[Peer]) 
 
 def serves(member: MemberEvidence) -> bool:
     """Whether a member votes, has a leader and answers."""
-    return isinstance(member.live, LiveEvidence) and bool(member.live.leader) and not member.live.learner
+    return member.status is not None and bool(member.status.leader) and not member.status.learner
 
 
 def would_not_restart(member: MemberEvidence) -> str:
     """Why a member that runs would not start again; else empty. etcd reads its log only when it starts, so it serves on over
     damage there. Its db changes while it is read, and is not judged."""
     log = member.log
-    runs = isinstance(member.live, LiveEvidence)
+    runs = member.status is not None
     return log.refusals[0] if runs and isinstance(log, LogEvidence) and log.faults and log.refusals else ""
 
 
 def _listed(live: Sequence[MemberEvidence]) -> tuple[Peer, ...]:
     for member in live:
-        if isinstance(member.live, LiveEvidence) and member.live.members:
-            return member.live.members
+        if member.status and member.status.members:
+            return member.status.members
     raise Refused(
         "no member that serves could be asked who the members are",
         code="members-unknown",
@@ -266,8 +265,8 @@ def _listed_under_another_name(
     """
     others = [member for member in survey.members if member.name != name]
     taken = {member.name for member in others}
-    ids = {member.live.member_id for member in others if isinstance(member.live, LiveEvidence)}
-    urls = set(target.config.peer_urls) if isinstance(target.config, MemberConfig) else set()
+    ids = {member.status.member_id for member in others if member.status}
+    urls = set(target.known_config.peer_urls) if target.known_config else set()
     return next(
         (peer for peer in listed if urls & set(peer.peer_urls) and peer.name not in taken and peer.id not in ids), None
     )
@@ -275,10 +274,12 @@ def _listed_under_another_name(
 
 def _gate_identity(listed: Sequence[Peer], old: Peer | None, target: MemberEvidence, name: str) -> None:
     """Refuse a target that is configured as a member that stays: the run would take its place and set its data aside."""
-    if not isinstance(target.config, MemberConfig):
+    if target.known_config is None:
         return
     for peer in listed:
-        if peer is not old and (peer.name == target.config.name or set(peer.peer_urls) & set(target.config.peer_urls)):
+        if peer is not old and (
+            peer.name == target.known_config.name or set(peer.peer_urls) & set(target.known_config.peer_urls)
+        ):
             other = peer.name or f"{peer.id:x}"
             raise Refused(
                 f"{target.host} cannot replace {name}: its configuration has the name or peer URL of the member {other}",
@@ -317,7 +318,7 @@ def _gate_healthy(survey: Survey, listed: Sequence[Peer], name: str) -> None:
 def _gate_quorum(survey: Survey, listed: Sequence[Peer], old: Peer | None, name: str) -> None:
     """Refuse unless a quorum serves now, counting the member to replace, and would still serve without it."""
     voters = [peer for peer in listed if not peer.learner]
-    alive = {one.live.member_id for one in survey.members if serves(one) and isinstance(one.live, LiveEvidence)}
+    alive = {one.status.member_id for one in survey.members if serves(one) and one.status}
     serving = [peer for peer in voters if peer.id in alive]
     if len(serving) < majority(len(voters)):
         raise Refused(

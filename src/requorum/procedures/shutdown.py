@@ -6,7 +6,7 @@ from dataclasses import replace
 
 from requorum.abridge import abridged, abridged_warnings
 from requorum.errors import Refused
-from requorum.evidence.model import Certificate, LiveEvidence, LogEvidence, MemberEvidence, Place, Survey, Unknown
+from requorum.evidence.model import Certificate, LogEvidence, MemberEvidence, Survey, Unknown
 from requorum.evidence.shutdown_record import PowerOff
 from requorum.procedures import recover
 from requorum.procedures.model import Plan, PlanHost, PlanMember, Power
@@ -137,7 +137,7 @@ def in_turn(plans: Sequence[Plan], passed_over: Sequence[str]) -> list[Plan]:
 
 def has_room(member: MemberEvidence) -> bool:
     """For one more copy of its db."""
-    return not isinstance(member.place, Place) or member.place.free >= getattr(member.db, "total_size", 0) + SPARE_BYTES
+    return member.layout is None or member.layout.free >= getattr(member.db, "total_size", 0) + SPARE_BYTES
 
 
 def expiring(certificates: Mapping[str, Sequence[Certificate]], before: float) -> Iterator[Reason]:
@@ -164,13 +164,13 @@ def soon(now: float) -> float:
 def under_way(survey: Survey) -> Iterator[Reason]:
     """What of etcd's a shutdown would interrupt, or put in force."""
     for member in survey.members:
-        if isinstance(member.live, LiveEvidence) and member.live.next_at:
+        if member.status and member.status.next_at:
             yield Reason(
                 code="config-changed",
                 subject=member.name,
-                text=f"{member.name}'s configuration has changed since its start: it comes back at {member.live.next_at}",
+                text=f"{member.name}'s configuration has changed since its start: it comes back at {member.status.next_at}",
             )
-    answers = [member.live for member in survey.members if isinstance(member.live, LiveEvidence)]
+    answers = [member.status for member in survey.members if member.status]
     peers = {peer for live in answers for peer in live.members}
     if joining := sorted({peer.name or f"{peer.id:x}" for peer in peers if peer.learner or not peer.name}):
         yield Reason(
@@ -275,9 +275,9 @@ def _still_binding(survey: Survey) -> PowerOff | None:
     if (last := shutdown_record.in_force(survey.members)) is None:
         return None
     ids = {
-        one.name: one.live.member_id
+        one.name: one.status.member_id
         for one in survey.members
-        if isinstance(one.live, LiveEvidence) and one.live.leader and not shutdown_record.contradiction(one, last)
+        if one.status and one.status.leader and not shutdown_record.contradiction(one, last)
     }
     return replace(last, disks=tuple(disk for disk in last.disks if ids.get(disk.member) in (None, disk.member_id)))
 

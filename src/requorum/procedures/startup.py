@@ -4,7 +4,7 @@ from collections.abc import Collection, Iterator
 from dataclasses import dataclass, replace
 from typing import Literal
 
-from requorum.evidence.model import BY_HAND, LiveEvidence, LogEvidence, MemberEvidence, Survey, Unknown, is_power_run
+from requorum.evidence.model import BY_HAND, LogEvidence, MemberEvidence, Survey, Unknown, is_power_run
 from requorum.procedures import ahead, gates, recover, shutdown
 from requorum.procedures.model import Plan, PlanHost, PlanMember, Power
 from requorum.reasons import Reason, with_warnings
@@ -91,7 +91,7 @@ def decide(survey: Survey, verdict: Verdict, *, interrupted: bool, forced: bool)
 
 def _fenced(member: MemberEvidence) -> str:
     """The fence that is not a startup's to lift."""
-    by = "" if isinstance(member.deployment, Unknown) else member.deployment.fenced_by
+    by = "" if member.known_deployment is None else member.known_deployment.fenced_by
     return "" if is_power_run(by) else by
 
 
@@ -102,10 +102,10 @@ def _unfit(survey: Survey, member: MemberEvidence) -> str:
     if by := _fenced(member):
         return "it is fenced by hand" if by.startswith(BY_HAND) else f"it is fenced by run {by}"
     listed = {
-        (one.live.cluster_id, peer.id, peer.name)
+        (one.status.cluster_id, peer.id, peer.name)
         for one in survey.members
-        if isinstance(one.live, LiveEvidence) and one.live.leader
-        for peer in one.live.members
+        if one.status and one.status.leader
+        for peer in one.status.members
     }
     log = member.log
     if listed and isinstance(log, LogEvidence) and (log.cluster_id, log.member_id, member.name) not in listed:
@@ -184,7 +184,7 @@ def startup_plan(
     roles = dict.fromkeys(known.intersection(gates.living(survey)), "keep") | dict.fromkeys(decision.start, "start")
     plan = shutdown.base_plan(survey, verdict, roles, run, tools, ran)
     apart = {member.host for member in survey.members if member.name in left}
-    ends = {member.log.last for member in survey.members if isinstance(member.log, LogEvidence)}
+    ends = {member.wal.last for member in survey.members if member.wal}
     plan = with_warnings(
         replace(
             plan,

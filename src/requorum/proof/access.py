@@ -77,7 +77,7 @@ def warn_if_missing(plan: Plan, connections: Connections, tell: Callable[[str], 
 def check_on_disk(survey: Survey, connections: Connections, source: Source | None = None) -> Problem | None:
     """Compare the credentials with the users that the cluster will start with. Return None if they fit, or are not needed."""
     store = user_store(survey, source)
-    members = [(member.host, member.config) for member in survey.members if isinstance(member.config, MemberConfig)]
+    members = [(member.host, member.known_config) for member in survey.members if member.known_config]
     if not store.enabled or not members:
         return None
     host, config = connections[members[0][0]], members[0][1]

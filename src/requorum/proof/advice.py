@@ -6,7 +6,7 @@ acknowledged, or where those that serve are not what they seem.
 
 from requorum import shellwords
 from requorum.errors import RequorumError
-from requorum.evidence.model import LiveEvidence, LogEvidence, MemberEvidence, Survey
+from requorum.evidence.model import MemberEvidence, Survey
 from requorum.procedures import ahead, gates
 from requorum.procedures.replace import replace_plan
 from requorum.verdict import model
@@ -22,7 +22,7 @@ from requorum.verdict.recovery.start_as_is import why_not
 def about_quorum(survey: Survey, verdict: Verdict, fault: str) -> tuple[Finding, ...]:
     """Whether quorum holds, and what to do about each member that does not serve; ``fault`` is what sets those apart that
     do."""
-    serving = [member for member in survey.members if isinstance(member.live, LiveEvidence) and member.live.leader]
+    serving = [member for member in survey.members if member.status and member.status.leader]
     missing = [member for member in survey.members if member not in serving]
     out: list[Finding] = []
     if verdict.kind == model.REPLACE_MEMBERS:
@@ -50,7 +50,7 @@ def about_quorum(survey: Survey, verdict: Verdict, fault: str) -> tuple[Finding,
         if why := ahead.why(survey, member) or of_another_cluster(survey, member):
             code = "stopped-disk-ahead" if ahead.why(survey, member) else "other-cluster"
             out.append(Finding(code=code, level="danger", subject=member.name, text=why))
-    newest = max((member.live.revision for member in serving if isinstance(member.live, LiveEvidence)), default=0)
+    newest = max((member.status.revision for member in serving if member.status), default=0)
     if serving and newest < survey.seen_revision:
         text = (
             f"revision {survey.seen_revision} was served once, and the cluster is at revision {newest}: it lacks what came "
@@ -66,7 +66,7 @@ def to_replace(survey: Survey, verdict: Verdict) -> list[str]:
         member.name
         for member in (survey.members if verdict.kind == model.REPLACE_MEMBERS else ())
         if why_not(member)
-        and not (isinstance(member.live, LiveEvidence) and member.live.leader)
+        and not (member.status and member.status.leader)
         and not (not_seen(survey, member) or ahead.why(survey, member) or of_another_cluster(survey, member))
     ]
 
@@ -116,8 +116,8 @@ def of_another_cluster(survey: Survey, member: MemberEvidence) -> str:
     It may have been rebuilt on one node on purpose, or founded or restored beside the others by mistake: nobody but the
     operator knows which.
     """
-    serving = [other.live for other in survey.members if isinstance(other.live, LiveEvidence) and other.live.leader]
-    log = member.log if isinstance(member.log, LogEvidence) else None
+    serving = [other.status for other in survey.members if other.status and other.status.leader]
+    log = member.wal if member.wal else None
     if (
         log is None
         or not log.voter_sets

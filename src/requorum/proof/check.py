@@ -5,7 +5,7 @@ from dataclasses import dataclass, replace
 from typing import Literal
 
 from requorum.etcd import versions
-from requorum.evidence.model import Binaries, LiveEvidence, MemberConfig, MemberEvidence, Place, Survey, Unknown
+from requorum.evidence.model import Binaries, MemberConfig, MemberEvidence, Place, Survey, Unknown
 from requorum.inventory.inventory import Accepted
 from requorum.procedures import shutdown
 from requorum.proof import advice, health, renewal
@@ -130,7 +130,7 @@ def _remedy(finding: Finding, survey: Survey) -> str:
 
 def _lesser_faults(survey: Survey) -> list[Finding]:
     """Mention the etcd bugs that do not justify a warning, once for each version in use."""
-    running = {member.live.version for member in survey.members if isinstance(member.live, LiveEvidence)}
+    running = {member.status.version for member in survey.members if member.status}
     return [
         Finding(
             code="lesser-etcd-bug", level="info", subject="cluster", text=f"etcd {version}: {fault}; fixed in {fixed}"
@@ -142,9 +142,7 @@ def _lesser_faults(survey: Survey) -> list[Finding]:
 
 def founding(survey: Survey) -> list[MemberEvidence]:
     """The members that would found a cluster on an empty data dir."""
-    return [
-        member for member in survey.members if isinstance(member.config, MemberConfig) and member.config.state == "new"
-    ]
+    return [member for member in survey.members if member.known_config and member.known_config.state == "new"]
 
 
 def without_accepted(
@@ -196,25 +194,25 @@ def _member(member: MemberEvidence, survey: Survey) -> list[Finding]:
         say("layout-unknown", "layout", f"it could not be recovered as it lies: {place.unknown}")
     if isinstance(member.tools, Unknown) and member.reachable:
         say("binaries-missing", "programs", f"etcd's programs would have to be brought along: {member.tools.unknown}")
-    if isinstance(member.live, LiveEvidence):
-        version = member.live.version
+    if member.status:
+        version = member.status.version
         if version != survey.etcd_version and (faults := versions.serious_faults(version)):  # that one is told of all
             say(
                 "known-etcd-bugs",
                 "known-faults",
                 f"etcd {version}: {'; '.join(faults)}: upgrade to {versions.mended_in(version)} or newer",
             )
-        if member.live.next_at and isinstance(config, MemberConfig):
+        if member.status.next_at and isinstance(config, MemberConfig):
             say(
                 "config-changed",
                 "endpoint-changed",
-                f"it answers at {config.endpoint}, and its configuration says {member.live.next_at}: changed since its start?",
+                f"it answers at {config.endpoint}, and its configuration says {member.status.next_at}: changed since its start?",
             )
-        if member.live.learner:
+        if member.status.learner:
             say(
                 "learner",
                 "learner",
-                f"it is a learner still: promote it (etcdctl member promote {member.live.member_id:x})",
+                f"it is a learner still: promote it (etcdctl member promote {member.status.member_id:x})",
             )
     if isinstance(member.tools, Binaries) and not member.tools.can_bump:
         say(

@@ -5,7 +5,7 @@ from collections.abc import Iterator, Sequence
 from dataclasses import replace
 
 from requorum import shellwords
-from requorum.evidence.model import DbEvidence, LiveEvidence, LogEvidence, MemberEvidence, Peer, Survey
+from requorum.evidence.model import LiveEvidence, MemberEvidence, Peer, Survey
 from requorum.procedures import names
 from requorum.procedures.replace import serves
 from requorum.proof import advice
@@ -47,11 +47,7 @@ def not_serving(survey: Survey, proof: Proof | None) -> Iterator[Finding]:
     missed = [reason for reason in (reasons_of(proof) if proof else ()) if reason.code == "member-not-serving"]
     listed = _listed(survey)
     if missed and (strangers := _not_in_inventory(survey, listed)):
-        answering = {
-            member.live.member_id
-            for member in survey.members
-            if isinstance(member.live, LiveEvidence) and member.live.leader
-        }
+        answering = {member.status.member_id for member in survey.members if member.status and member.status.leader}
         down = sorted(
             peer.name or f"{peer.id:x}" for peer in listed if peer.id not in answering and peer not in strangers
         )
@@ -72,14 +68,12 @@ def _way_for_unstarted(survey: Survey, verdict: Verdict, peer: Peer) -> str:
 
 
 def _listed(survey: Survey) -> tuple[Peer, ...]:
-    answers = [member.live for member in survey.members if serves(member) and isinstance(member.live, LiveEvidence)]
+    answers = [member.status for member in survey.members if serves(member) and member.status]
     return max((live.members for live in answers), key=len, default=())
 
 
 def _serving(survey: Survey) -> set[int]:
-    return {
-        member.live.member_id for member in survey.members if serves(member) and isinstance(member.live, LiveEvidence)
-    }
+    return {member.status.member_id for member in survey.members if serves(member) and member.status}
 
 
 def _not_in_inventory(survey: Survey, listed: Sequence[Peer]) -> list[Peer]:
@@ -120,7 +114,7 @@ def _margin(listed: Sequence[Peer], serving: set[int], not_checked: set[int]) ->
 def _stranger(member: MemberEvidence, listed: Sequence[Peer]) -> str:
     """An impostor answers in a member's place; a zombie was removed, and runs on or lives on in a db."""
     ids = {peer.id for peer in listed}
-    live, own = member.live, member.log.member_id if isinstance(member.log, LogEvidence) else 0
+    live, own = member.live, member.wal.member_id if member.wal else 0
     if isinstance(live, LiveEvidence) and own and live.member_id != own:
         return (
             f"an impostor answers at its endpoint, as {live.member_id:x}; its disk is {own:x}'s: ss -tlnp "
@@ -130,8 +124,8 @@ def _stranger(member: MemberEvidence, listed: Sequence[Peer]) -> str:
         return (
             f"a zombie: it runs as {own:x}, which the cluster does not list; requorum survey says whether to replace it"
         )
-    if isinstance(live, LiveEvidence) and live.leader and isinstance(member.db, DbEvidence):
-        for peer in (peer for peer in member.db.peers if peer.id not in ids):
+    if isinstance(live, LiveEvidence) and live.leader and member.readable_db:
+        for peer in (peer for peer in member.readable_db.peers if peer.id not in ids):
             return (
                 f"its db still lists {peer.name} ({peer.id:x}), a zombie that an upgrade to etcd 3.6 "
                 f"would bring back: upgrade to "
@@ -151,7 +145,7 @@ def _shutdown(survey: Survey) -> Iterator[Finding]:
 
 
 def _backup(survey: Survey, ids: set[int]) -> Finding:
-    dbs = [(one.db, one.found) for one in survey.snapshots if isinstance(one.db, DbEvidence) and one.db.sound]
+    dbs = [(one.readable_db, one.found) for one in survey.snapshots if one.readable_db and one.readable_db.sound]
     ours = [(db, found) for db, found in dbs if ids & {peer.id for peer in db.peers}]
     if not ours:
         return _of_cluster(

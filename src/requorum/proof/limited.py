@@ -75,7 +75,7 @@ def _state(member: Endpoint) -> _State:
         raise RequorumError(f"{member.name}: {seen.live.unknown}")
     if not seen.live.leader or not seen.live.cluster_id:
         raise RequorumError(f"{member.name} has no leader, or its cluster ID cannot be read")
-    return seen.live, seen.db if isinstance(seen.db, DbEvidence) else None
+    return seen.live, seen.readable_db if seen.readable_db else None
 
 
 def _row(member: Endpoint, live: LiveEvidence, db: DbEvidence | None) -> Row:

@@ -242,7 +242,7 @@ def wait_healthy(member: Asked, dead: Dead, seconds: float = HEALTH_SECONDS) -> 
                 f"{member.name} ({config.endpoint}) is not healthy after {seconds:.0f} s: {reason}",
                 hint="look at its log; the command that goes on is printed below",
             )
-        time.sleep(0.3 if host.bare else 0.1)
+        time.sleep(0.3 if not host.has_python else 0.1)
 
 
 def _serves_all_the_same(member: Asked) -> bool:

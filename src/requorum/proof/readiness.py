@@ -3,7 +3,7 @@
 from collections.abc import Iterator, Sequence
 from typing import Literal
 
-from requorum.evidence.model import DbEvidence, HostEvidence, MemberConfig, MemberEvidence, Place, Survey, Unknown
+from requorum.evidence.model import DbEvidence, HostEvidence, MemberEvidence, Survey, Unknown
 from requorum.proof.access import Problem
 from requorum.survey.member.endpoint import CREDENTIALS_HINT
 from requorum.verdict import model
@@ -72,8 +72,8 @@ def of_host(survey: Survey, host: HostEvidence, *, brought: bool) -> Iterator[Tr
     yield "settings", "danger", host.fault
     for member in (one for one in survey.members if one.host == host.name):
         yield "settings", "danger", not_understood(member) or _joined(settings.refusal(survey, [member]))
-        if isinstance(member.place, Place):
-            yield "data", "danger", _joined((member.place.obstacle, member.place.remedy))
+        if member.layout:
+            yield "data", "danger", _joined((member.layout.obstacle, member.layout.remedy))
         for part in (member.db, member.log):
             if isinstance(part, Unknown) and not not_understood(member):
                 yield "data", "warning", f"its data cannot be read: {part.unknown}"
@@ -85,16 +85,16 @@ def of_host(survey: Survey, host: HostEvidence, *, brought: bool) -> Iterator[Tr
 
 
 def _programs(survey: Survey, member: MemberEvidence, *, brought: bool) -> Iterator[Tried]:
-    if isinstance(member.deployment, Unknown):
+    if member.known_deployment is None:
         return
     fault = ""
-    if member.deployment.image:
+    if member.known_deployment.image:
         inside = isinstance(member.tools, Unknown) or member.tools.in_container
-        if inside and member.deployment.sealed_by and not brought:
+        if inside and member.known_deployment.sealed_by and not brought:
             fault = "etcd's programs cannot be taken out of their image with this runtime"
     elif isinstance(member.tools, Unknown) and not brought:
         fault = member.tools.unknown
-    elsewhere = not member.deployment.image and any(not isinstance(one.tools, Unknown) for one in survey.members)
+    elsewhere = not member.known_deployment.image and any(one.binaries for one in survey.members)
     yield "programs", "warning" if elsewhere else "danger", fault and f"{fault}; keep them at hand for --etcd-dir DIR"
 
 
@@ -111,11 +111,11 @@ def of_credentials(problem: Problem) -> Finding:
 
 def holes(survey: Survey, verdict: Verdict, powered_off: Sequence[str]) -> Iterator[Finding]:
     """What the inventory does not name, and what would have a rebuild of the whole cluster refused."""
-    dbs = [member.db for member in survey.members if isinstance(member.db, DbEvidence)]
+    dbs = [member.readable_db for member in survey.members if member.readable_db]
     reached = all(member.reachable for member in survey.members)
     missing = ", ".join(name for name in verdict.unsurveyed if name not in powered_off) if reached else ""
     kubernetes = any(host.services or host.pods for host in survey.hosts) or any(
-        not isinstance(member.deployment, Unknown) and member.deployment.supervised for member in survey.members
+        member.known_deployment and member.known_deployment.supervised for member in survey.members
     )
     no_writers = kubernetes and not any("control-plane" in host.roles for host in survey.hosts)
     tried: list[Tried] = [
@@ -148,7 +148,7 @@ def losses(survey: Survey, verdict: Verdict) -> dict[str, str]:
     """What would be lost, by the disaster."""
     if verdict.kind not in (model.HEALTHY, model.REPLACE_MEMBERS):
         return {"as it stands": f"{verdict.summary} (by a quick look: requorum survey --verify)"}
-    unsafe = [one.name for one in survey.members if isinstance(one.config, MemberConfig) and one.config.unsafe_no_fsync]
+    unsafe = [one.name for one in survey.members if one.known_config and one.known_config.unsafe_no_fsync]
     cut = "no acknowledged write, if the disks keep what they have fsynced"
     return {
         "in a power cut": f"cannot be known: unsafe-no-fsync is set on {', '.join(unsafe)}" if unsafe else cut,
@@ -158,15 +158,15 @@ def losses(survey: Survey, verdict: Verdict) -> dict[str, str]:
 
 def _since_backup(survey: Survey) -> str:
     """Only what lies elsewhere counts, and only what names a member of this cluster."""
-    dbs = [member.db for member in survey.members if isinstance(member.db, DbEvidence)]
+    dbs = [member.readable_db for member in survey.members if member.readable_db]
     ids, hosts = {peer.id for db in dbs for peer in db.peers}, {member.host for member in survey.members}
     if any(host.address.local and host.name in hosts for host in survey.hosts):
         hosts.add("")  # this machine is one of them
     backups = [
-        one.db
+        one.readable_db
         for one in survey.snapshots
-        if isinstance(one.db, DbEvidence) and one.db.sound and not one.found and one.host not in hosts
-        if ids & {peer.id for peer in one.db.peers}
+        if one.readable_db and one.readable_db.sound and not one.found and one.host not in hosts
+        if ids & {peer.id for peer in one.readable_db.peers}
     ]
     if not backups:
         return "everything, unless you have a backup: the inventory names none of this cluster that lies elsewhere"

@@ -10,7 +10,7 @@ import msgspec
 from requorum import decoding
 from requorum.deployments import kinds
 from requorum.errors import RequorumError
-from requorum.evidence.model import LiveEvidence, MemberEvidence, ProcessEvidence, Unknown
+from requorum.evidence.model import MemberEvidence
 from requorum.hosts import machine
 from requorum.hosts.connection import Connection
 from requorum.hosts.system import files, net
@@ -46,17 +46,20 @@ class History:
 
 def of(host: Connection, member: MemberEvidence, db_in_use: int) -> History:
     """Take a sample of a member that runs, and keep it; what cannot be read or kept is done without."""
-    if not isinstance(member.live, LiveEvidence) or isinstance(member.deployment, Unknown):
+    if member.status is None or member.known_deployment is None:
         return History()
     try:
-        wall, awake, asleep = (0.0, 0.0, 0.0) if host.bare else host.call(net.clocks)
-        boot, log = machine.boot_id(host), kinds.of(member.deployment).own_log(host, member.deployment, LINES)
+        wall, awake, asleep = (0.0, 0.0, 0.0) if not host.has_python else host.call(net.clocks)
+        boot, log = (
+            machine.boot_id(host),
+            kinds.of(member.known_deployment).own_log(host, member.known_deployment, LINES),
+        )
     except (RequorumError, OSError) as err:
         return History(fault=str(err))
-    pids = member.process.pids if isinstance(member.process, ProcessEvidence) else ()
+    pids = member.known_process.pids if member.known_process else ()
     samples = [Sample(at=time.time(), boot=boot, pids=pids, wall=wall, awake=awake, asleep=asleep, db_in_use=db_in_use)]
     with contextlib.suppress(OSError, RuntimeError):
-        path = state_folder() / "history" / f"{key_of(f'{member.live.cluster_id:x}', member.name)}.json"
+        path = state_folder() / "history" / f"{key_of(f'{member.status.cluster_id:x}', member.name)}.json"
         with contextlib.suppress(OSError, ValueError, msgspec.DecodeError):
             samples[:0] = _thinned(decoding.from_json(files.read_file(path), list[Sample]))
         files.make_dir(path.parent)

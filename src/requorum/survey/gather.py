@@ -25,7 +25,6 @@ from requorum.evidence.model import (
     Certificate,
     Comparison,
     ControlPod,
-    DbEvidence,
     Fork,
     HostEvidence,
     LiveEvidence,
@@ -189,7 +188,7 @@ def _together(
 ) -> _Together:
     """What only several members together tell: whether their logs hold the same; and, unless one of them serves, whether
     they hold the same, and their logs put together, on top of a db that is not outvoted."""
-    alive = any(isinstance(member.live, LiveEvidence) for member in members)
+    alive = any(member.status for member in members)
 
     def host_of(snapshot: SnapshotEvidence) -> Connection:
         return connections[snapshot.host] if snapshot.host and connections is not None else Here()
@@ -240,9 +239,7 @@ def _survey(
     hosts: Sequence[HostEvidence] = (),
 ) -> Survey:
     members = together.members
-    known = [member.tools for member in members if isinstance(member.tools, Binaries)] or (
-        [binaries] if binaries else []
-    )
+    known = [member.binaries for member in members if member.binaries] or ([binaries] if binaries else [])
     newest = max(
         (binaries.version for binaries in known),
         key=versions.numbers,
@@ -275,7 +272,7 @@ def look_at_host(host: Host, connection: Connection) -> HostEvidence:
         clock = connection.call(net.clock)
         ahead = clock - (before + time.time()) / 2
         evidence = dataclasses.replace(
-            evidence, clock_ahead=round(ahead, 1), python=not connection.bare, why_bare=connection.why_bare
+            evidence, clock_ahead=round(ahead, 1), python=connection.has_python, why_bare=connection.why_bare
         )
         services = services_of(connection) if host.etcd.supervised else ()
         pods = pods_of(connection) if host.etcd.supervised else ()
@@ -322,7 +319,7 @@ def survey_member(
             binaries=its_tools,
             reader=reader,
         )
-        running = not isinstance(found_here.process, Unknown) and found_here.process.running
+        running = found_here.known_process is not None and found_here.known_process.running
         return dataclasses.replace(
             shutdown_record.with_certificates(connection, found_here),
             hindrance="" if running else kinds.of(deployment).hindrance(connection, deployment),
@@ -345,10 +342,10 @@ def survey_member(
 
 def _known_urls(member: MemberEvidence) -> tuple[str, ...]:
     """The peer URLs at which a member's own disk says that its cluster knows it."""
-    if not isinstance(member.log, LogEvidence):
+    if member.wal is None:
         return ()
-    told = (*member.log.peers, *(member.db.peers if isinstance(member.db, DbEvidence) else ()))
-    return tuple(dict.fromkeys(url for peer in told if peer.id == member.log.member_id for url in peer.peer_urls))
+    told = (*member.wal.peers, *(member.readable_db.peers if member.readable_db else ()))
+    return tuple(dict.fromkeys(url for peer in told if peer.id == member.wal.member_id for url in peer.peer_urls))
 
 
 def _certificates(connection: Connection, config: MemberConfig) -> tuple[Certificate, ...]:
@@ -440,7 +437,7 @@ def read_dir(
         log=log,
         tail=tail,
         tools=binaries or Unknown(code="skipped", unknown="not looked for"),
-        disk=() if connection.bare else connection.call(data_dir.disk_of, layout),
+        disk=() if not connection.has_python else connection.call(data_dir.disk_of, layout),
         around=leftovers.look(connection, layout, log, running, deployment, others),
     )
 

@@ -5,7 +5,6 @@ from dataclasses import dataclass, replace
 from typing import Literal
 
 from requorum.evidence.model import (
-    DbEvidence,
     Survey,
 )
 from requorum.verdict.checks import leftovers
@@ -167,6 +166,6 @@ def uncounted_sources(survey: Survey, cases: Sequence[Case]) -> tuple[Source, ..
     sources = [
         last_resort(member, why)
         for member in survey.members
-        if isinstance(member.db, DbEvidence) and member.db.sound and member.name not in counted
+        if member.readable_db and member.readable_db.sound and member.name not in counted
     ]
     return tuple(sorted(sources, key=lambda source: (-source.revision, source.id)))

@@ -57,7 +57,7 @@ def read_ahead(members: Sequence[Db], revision: int) -> Ahead | None:
     cannot be read is passed over: the audit tries again, and says why."""
     key = secrets.token_hex(32)
     try:
-        able = [db for db in members if not db.host.bare]
+        able = [db for db in members if db.host.has_python]
         marks, stamped = _marks(able, revision), at_once(_stamped, able)
         read = zip(stamped, at_once(_reader(key, marks), able), strict=True)
     except (RequorumError, OSError):
@@ -76,8 +76,8 @@ def audit(built: Db, members: Sequence[Db], inside: Sequence[Db] = (), ahead: Ah
     the built db ends or is compacted at a revision that nobody foresaw.
     """
     others = [db for db in members if db not in inside]
-    untold = [f"{db.name}: there is no Python on its host" for db in others if db.host.bare]
-    able = [db for db in others if not db.host.bare]
+    untold = [f"{db.name}: there is no Python on its host" for db in others if not db.host.has_python]
+    able = [db for db in others if db.host.has_python]
     if not able:
         return Audit(agree=tuple(db.name for db in inside), differ=(), untold=tuple(untold))
     marks = _marks([built, *able])

@@ -91,18 +91,17 @@ def _settings(named: Named) -> dict[str, str]:
 
 
 def _entry(host: Host, seen: HostEvidence, member: MemberEvidence | None) -> dict[str, Any]:
-    from requorum.evidence.model import Unknown
 
     roles = []
-    found = member is not None and not isinstance(member.deployment, Unknown) and member.deployment.supervised
+    found = member is not None and member.known_deployment is not None and member.known_deployment.supervised
     if found:
         roles.append("etcd")
     servers = {service.unit for service in seen.services} | {f"{pod.program}.service" for pod in seen.pods}
     if "kube-apiserver.service" in servers or ("control-plane" in host.roles and seen.services and not found):
         roles.append("control-plane")
     entry: dict[str, Any] = {"roles": roles, **_way(host)}
-    if found and member is not None and not isinstance(member.deployment, Unknown):
-        named = member.deployment.named.as_written()
+    if found and member is not None and member.known_deployment:
+        named = member.known_deployment.named.as_written()
         entry.update({"etcd": named} if named else {})
     return entry
 

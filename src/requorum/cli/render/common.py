@@ -13,7 +13,7 @@ from ruamel.yaml.representer import RoundTripRepresenter
 from requorum.cli import options
 from requorum.cli.render import repeats
 from requorum.cli.terminal import console
-from requorum.evidence.model import DbEvidence, LiveEvidence, LogEvidence, MemberEvidence, Survey, Tail, Unknown
+from requorum.evidence.model import DbEvidence, MemberEvidence, Survey, Unknown
 from requorum.proof.prove import Proof
 from requorum.verdict.checks.members import not_seen
 from requorum.verdict.explain.rolled_back import full_loss_text
@@ -83,8 +83,7 @@ def survey_and_verdict(
     out = console.console()
     _verdict(verdict, brief(survey, verdict, named), following, needs)
     states = [
-        repeats.is_news(("member", one.name), (isinstance(one.live, LiveEvidence), _files(survey, one)))
-        for one in survey.members
+        repeats.is_news(("member", one.name), (one.status is not None, _files(survey, one))) for one in survey.members
     ]
     if any(states):
         out.print()
@@ -158,18 +157,18 @@ def _members(survey: Survey, *, wide: bool) -> Table:
 
 
 def _wide(member: MemberEvidence) -> tuple[str, str]:
-    own = f"{member.log.member_id:x}" if isinstance(member.log, LogEvidence) else "?"
+    own = f"{member.wal.member_id:x}" if member.wal else "?"
     return member.data_dir, own
 
 
 def _member_row(survey: Survey, member: MemberEvidence) -> list[str]:
-    running = not isinstance(member.process, Unknown) and member.process.running
-    running = running or isinstance(member.live, LiveEvidence)
-    log = f"{member.log.last_term}/{member.log.last_index}" if isinstance(member.log, LogEvidence) else "-"
-    db = str(member.db.revision) if isinstance(member.db, DbEvidence) else "-"
+    running = member.known_process is not None and member.known_process.running
+    running = running or member.status is not None
+    log = f"{member.wal.last_term}/{member.wal.last_index}" if member.wal else "-"
+    db = str(member.readable_db.revision) if member.readable_db else "-"
     replayed = "-"
-    if isinstance(member.tail, Tail):
-        replayed = str(member.tail.revision) if not member.tail.doubts else f"<= {member.tail.revision}"
+    if member.replay:
+        replayed = str(member.replay.revision) if not member.replay.doubts else f"<= {member.replay.revision}"
     return [
         member.name,
         "running" if running else "unknown" if not_seen(survey, member) else "stopped",

@@ -7,7 +7,7 @@ import msgspec
 
 from requorum.cli.render import common as render
 from requorum.cli.terminal import console
-from requorum.evidence.model import Checked, DbEvidence, Tail, Unknown
+from requorum.evidence.model import DbEvidence, Tail, Unknown
 
 SHOWN = 10
 """So many damaged places are printed one by one; JSON has them all."""
@@ -97,9 +97,9 @@ def _db_rows(db: DbEvidence) -> list[tuple[str, str]]:
         rows.append(("alarms", ", ".join(db.alarms)))
     if db.auth_enabled:
         rows.append(("users and roles", "in force"))
-    if isinstance(db.checked, Checked):
-        rows.append(("hash", db.checked.hash))
-        rows.append(("keys", f"{db.checked.live_keys} live, {db.checked.total_keys} records in all buckets"))
+    if db.status:
+        rows.append(("hash", db.status.hash))
+        rows.append(("keys", f"{db.status.live_keys} live, {db.status.total_keys} records in all buckets"))
     return rows
 
 

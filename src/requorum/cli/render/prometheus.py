@@ -6,7 +6,6 @@ from collections.abc import Mapping
 from pathlib import Path
 
 from requorum.cli.terminal import console
-from requorum.evidence.model import DbEvidence, MemberConfig, Place
 from requorum.operations.check import Checked
 from requorum.procedures.replace import serves
 
@@ -45,9 +44,9 @@ def _gauges(checked: Checked | None) -> list[tuple[str, str, str, Mapping[str, f
     report, members = checked.report, checked.judged.survey.members
     ready = datetime.datetime.fromisoformat(report.ready_at).timestamp() if report.ready_at else 0
     levels = {level: sum(one.level == level for one in report.findings) for level in ("warning", "danger")}
-    sizes = {one.name: one.db.total_size for one in members if isinstance(one.db, DbEvidence)}
-    quotas = {one.name: one.config.quota for one in members if isinstance(one.config, MemberConfig)}
-    free = {one.name: one.place.free for one in members if isinstance(one.place, Place)}
+    sizes = {one.name: one.readable_db.total_size for one in members if one.readable_db}
+    quotas = {one.name: one.known_config.quota for one in members if one.known_config}
+    free = {one.name: one.layout.free for one in members if one.layout}
     ends = {one.name: min(each.not_after for each in one.certificates) for one in members if one.certificates}
     return [
         *always,

@@ -331,7 +331,7 @@ def fault_of_start(host: Connection, deployment: StaticPodDeployment) -> str:
 
 def dead(host: Connection, deployment: StaticPodDeployment, folders: Sequence[Path]) -> str:
     """Why a member that was started does not run, and will not: etcd died on its data, or kubelet cannot run its pod."""
-    if host.bare:
+    if not host.has_python:
         return ""
     (unit,) = host.call(systemd.show, [kubelet.UNIT])
     age = min(host.call(pod_logs.age_of, deployment.manifest), host.call(processes.age_of, unit.main_pid))
@@ -356,7 +356,7 @@ def dead(host: Connection, deployment: StaticPodDeployment, folders: Sequence[Pa
 
 def hindrance(host: Connection, deployment: StaticPodDeployment) -> str:
     """What keeps kubelet from running the pod, where it should and does not; empty where nothing is known to."""
-    if host.bare or deployment.fenced_by:
+    if not host.has_python or deployment.fenced_by:
         return ""
     (unit,) = host.call(systemd.show, [kubelet.UNIT])
     if not unit.main_pid:
@@ -377,7 +377,7 @@ def own_log(host: Connection, deployment: StaticPodDeployment, lines: int) -> di
     logs = {"kubelet.log": host.call(systemd.log, kubelet.UNIT, lines)}
     path = (
         None
-        if host.bare
+        if not host.has_python
         else host.call(pod_logs.newest, deployment.namespace, deployment.pod, deployment.container, deployment.logs)
     )
     if path is not None:

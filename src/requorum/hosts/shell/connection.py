@@ -73,7 +73,7 @@ class Shell:
     """
 
     local = False
-    bare = True
+    has_python = False
     why_bare = ""
     credentials: Credentials | None = None
 

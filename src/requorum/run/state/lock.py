@@ -165,7 +165,11 @@ def take(
     its lock on a host that was gone by then. Returns the shutdown or startup that it was taken from, if any."""
     if not read(host, member):
         host.call(files.make_dir, path_of(member).parent)
-        if is_power_run(run) and not (take_over or host.bare) and (other := host.call(flock.hold, _busy(member))):
+        if (
+            is_power_run(run)
+            and not (take_over or not host.has_python)
+            and (other := host.call(flock.hold, _busy(member)))
+        ):
             if held := read(host, member):
                 raise of_another(host, member, held)
             raise Locked(
@@ -200,7 +204,7 @@ def gate_take(host: Connection, member: PlanMember, run: str, *, take_over: bool
 
 def abandoned(host: Connection, member: PlanMember, held: dict[str, Any]) -> bool:
     """Whether a lock's holder is gone, or has no connection to the host; then this one has taken the place of that."""
-    alone = not host.bare and host.call(flock.hold, _busy(member)) is None
+    alone = host.has_python and host.call(flock.hold, _busy(member)) is None
     if alone:
         act_alone(host, member)
     return alone or _gone(held)

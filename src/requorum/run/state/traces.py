@@ -8,7 +8,7 @@ from typing import Any
 
 from requorum.deployments import kubelet, parked_manifests
 from requorum.errors import RequorumError
-from requorum.evidence.model import MemberEvidence, Place, Survey, Unknown
+from requorum.evidence.model import MemberEvidence, Place, Survey
 from requorum.hosts.connection import Connection, Connections
 from requorum.hosts.parallel import at_once
 from requorum.hosts.system import commands, files, image_pins
@@ -76,15 +76,15 @@ class Standing:
 
 def places(survey: Survey) -> list[tuple[str, Place]]:
     """Return the host and the directories of each member that could be inspected."""
-    return [(member.host, member.place) for member in survey.members if isinstance(member.place, Place)]
+    return [(member.host, member.layout) for member in survey.members if member.layout]
 
 
 def fences(survey: Survey) -> list[Fence]:
     """Return the fences that a survey saw, by host and run."""
     found: dict[tuple[str, str], list[str]] = {}
     for member in survey.members:
-        if not isinstance(member.deployment, Unknown) and member.deployment.fenced_by:
-            found.setdefault((member.host, member.deployment.fenced_by), []).append("etcd")
+        if member.known_deployment and member.known_deployment.fenced_by:
+            found.setdefault((member.host, member.known_deployment.fenced_by), []).append("etcd")
     of_etcd = set(found)
     for host in survey.hosts:
         named = [(service.unit.removesuffix(".service"), service.fences) for service in host.services]
@@ -189,7 +189,7 @@ def _measure(connection: Connection, paths: Sequence[Path]) -> Iterator[Entry]:
 def runs_pods(survey: Survey, host: str) -> bool:
     """Return whether a run may have pinned images on a host: kubelet runs etcd or the control plane there."""
     members: list[MemberEvidence] = [member for member in survey.members if member.host == host]
-    deployments = [member.deployment for member in members if not isinstance(member.deployment, Unknown)]
+    deployments = [member.known_deployment for member in members if member.known_deployment]
     return any(kubelet.UNIT in deployment.units for deployment in deployments) or any(
         seen.pods for seen in survey.hosts if seen.name == host
     )

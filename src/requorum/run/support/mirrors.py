@@ -62,7 +62,7 @@ def way_back(plan: Plan, verdict: Verdict) -> str:
 
 def of(context: Context, host: str) -> Mirror | None:
     """Return a host's mirror; None if it reads its own files, or the plan did not announce copies of them."""
-    if host not in context.plan.without_python or not context.connections[host].bare:
+    if host not in context.plan.without_python or context.connections[host].has_python:
         return None
 
     def tell(name: str, done: int, size: int) -> None:

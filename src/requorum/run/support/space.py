@@ -1,7 +1,7 @@
 """Refuse, at plan time, a recovery that a later step would stop for lack of disk space."""
 
 from requorum.errors import RequorumError
-from requorum.evidence.model import DbEvidence, Place, Survey
+from requorum.evidence.model import DbEvidence, Survey
 from requorum.hosts.system import files
 from requorum.procedures.model import Plan
 from requorum.run.support import disk_probe, mirrors
@@ -41,11 +41,11 @@ def room_for_copies(survey: Survey, hosts: tuple[str, ...], *, built: int) -> in
     """Return the bytes needed here for the files of some hosts, and for a source of ``built`` bytes and its restored db."""
     need = 2 * built + disk_probe.LOG_BYTES
     for member in survey.members:
-        if member.host in hosts and isinstance(member.place, Place):
-            need += member.place.used
+        if member.host in hosts and member.layout:
+            need += member.layout.used
     for snapshot in survey.snapshots:
-        if snapshot.host in hosts and isinstance(snapshot.db, DbEvidence):
-            need += snapshot.db.file_size
+        if snapshot.host in hosts and snapshot.readable_db:
+            need += snapshot.readable_db.file_size
     return need
 
 

@@ -34,22 +34,22 @@ def _placed(
     forks: Sequence[Fork],
 ) -> MemberEvidence:
     db, own = member.db, member.log
-    if not isinstance(db, DbEvidence) or not isinstance(db.footing, Footing) or not isinstance(own, LogEvidence):
+    if not isinstance(db, DbEvidence) or db.alignment is None or not isinstance(own, LogEvidence):
         return member
-    if db.footing.kind != "beyond" or connection_of(member).bare:
+    if db.alignment.kind != "beyond" or not connection_of(member).has_python:
         return member
     longer = [
-        (other, other.log)
+        (other, other.wal)
         for other in members
-        if isinstance(other.log, LogEvidence)
-        and other.log.cluster_id == own.cluster_id
-        and other.log.last_index > own.last_index
+        if other.wal
+        and other.wal.cluster_id == own.cluster_id
+        and other.wal.last_index > own.last_index
         and not fork_of(member, other, forks)
     ]
     if not longer:
         return member
     other, log = max(longer, key=lambda pair: pair[1].last)
-    first = _unbroken_from(log, max(db.footing.index - 4 * ENOUGH, 1))
+    first = _unbroken_from(log, max(db.alignment.index - 4 * ENOUGH, 1))
     piece = Piece(member=other.name, first=first, last=log.last_index, why="")
     try:
         brought = merge.brought([piece], lambda _: (connection_of(other), log.wal_dir), merge.MOST_BROUGHT)

@@ -14,7 +14,6 @@ from requorum.errors import RequorumError
 from requorum.etcdfiles.replay.provenance import UNTOLD
 from requorum.evidence.model import (
     NOTHING,
-    Checked,
     Comparison,
     DbEvidence,
     Footing,
@@ -49,7 +48,7 @@ def compare(
 ) -> tuple[Comparison, ...]:
     """Compare the members of each cluster, and each snapshot with them; nothing where fewer than two can be compared. Not
     ``in_full``: only the revisions that dbs of one index say."""
-    clusters = sorted({member.log.cluster_id for member in members if isinstance(member.log, LogEvidence)})
+    clusters = sorted({member.wal.cluster_id for member in members if member.wal})
     comparisons: list[Comparison] = []
     for cluster in clusters or [0]:
         # A member without a log is of the one cluster that there is; of several, nobody can tell which.
@@ -77,7 +76,7 @@ def with_provenance(
     out = []
     for member in members:
         db = member.db
-        if isinstance(db, DbEvidence) and db.sound and not connection_of(member).bare:
+        if isinstance(db, DbEvidence) and db.sound and connection_of(member).has_python:
             unsettled = member.name in differ or _removed(member, members)
             settled = 0 if unsettled else _settled_to(member, db, comparisons)
             if settled < db.revision and not _written_since(member, db, settled, connection_of):
@@ -108,10 +107,10 @@ def _removed(member: MemberEvidence, members: Sequence[MemberEvidence]) -> bool:
     if not isinstance(own, LogEvidence):
         return False
     return any(
-        own.member_id not in (*other.log.voter_sets[-1].voters, *other.log.voter_sets[-1].learners)
+        own.member_id not in (*other.wal.voter_sets[-1].voters, *other.wal.voter_sets[-1].learners)
         for other in members
-        if isinstance(other.log, LogEvidence) and other.log.cluster_id == own.cluster_id
-        if other.log.voter_sets and other.log.last > own.last
+        if other.wal and other.wal.cluster_id == own.cluster_id
+        if other.wal.voter_sets and other.wal.last > own.last
     )
 
 
@@ -119,10 +118,10 @@ def _written_since(
     member: MemberEvidence, db: DbEvidence, settled: int, connection_of: Callable[[MemberEvidence], Connection]
 ) -> bool:
     """Whether all that no other db holds, too, is what the member's log wrote; asked where there is something that they do."""
-    if settled < 2 or not isinstance(member.log, LogEvidence):
+    if settled < 2 or member.wal is None:
         return False
     try:
-        return connection_of(member).call(data_dir.written_since, db.path, member.log.wal_dir, settled)
+        return connection_of(member).call(data_dir.written_since, db.path, member.wal.wal_dir, settled)
     except RequorumError:
         return False
 
@@ -134,8 +133,8 @@ def _held_against_logs(
     connection_of: Callable[[MemberEvidence], Connection],
     forks: Sequence[Fork],
 ) -> MemberEvidence:
-    footing = db.footing.kind if isinstance(db.footing, Footing) else ""
-    log = member.log if isinstance(member.log, LogEvidence) else None
+    footing = db.alignment.kind if db.alignment else ""
+    log = member.wal if member.wal else None
     try:
         brought, brought_to = _of_another(member, db, members, connection_of, forks)
         if log is None and not brought:
@@ -178,17 +177,17 @@ def _of_another(
     """The entries of the log of the same history that goes furthest from the first one on, encoded, and up to which of them a
     member surely applied the same ones; none where its own log has as many, or they are too many to be brought. Raises
     RequorumError."""
-    own = member.log if isinstance(member.log, LogEvidence) else None
+    own = member.wal if member.wal else None
     if own is not None and own.restored_at:
         return (), 0  # its store did not begin with entry 1
     mine = _reach(own) if own is not None else 0
-    only = len({other.log.cluster_id for other in members if isinstance(other.log, LogEvidence)}) == 1
+    only = len({other.wal.cluster_id for other in members if other.wal}) == 1
     best, log, furthest = None, None, mine
     for other in members if mine < db.consistent_index else ():
-        if isinstance(other.log, LogEvidence) and _reach(other.log) > mine:
-            shared = min(applied_alike(member, db, other, other.log, only, forks), _reach(other.log))
+        if other.wal and _reach(other.wal) > mine:
+            shared = min(applied_alike(member, db, other, other.wal, only, forks), _reach(other.wal))
             if shared > furthest:
-                best, log, furthest = other, other.log, shared
+                best, log, furthest = other, other.wal, shared
     if best is None or log is None:
         return (), 0
     piece = Piece(member=best.name, first=1, last=_reach(log), why="")
@@ -209,7 +208,7 @@ def _reach(log: LogEvidence) -> int:
 def _settled_to(member: MemberEvidence, db: DbEvidence, comparisons: Sequence[Comparison]) -> int:
     """Up to which revision comparisons settle what a sound db holds: a majority holds the same, with it or against it. All of one
     that is not tied to its log: something else speaks against that."""
-    if isinstance(db.footing, Footing) and db.footing.kind not in _HELD:
+    if db.alignment and db.alignment.kind not in _HELD:
         return db.revision
     out = 0
     for comparison in comparisons:
@@ -224,9 +223,9 @@ def _keys(members: Sequence[MemberEvidence], connection_of: Callable[[MemberEvid
     """At each member's revision, and at that of a snapshot that one was restored from, the records of all that have come so far
     and were not compacted past it."""
     dbs = {
-        member.name: member.db
+        member.name: member.readable_db
         for member in members
-        if isinstance(member.db, DbEvidence) and member.db.sound and isinstance(member.db.checked, Checked)
+        if member.readable_db and member.readable_db.sound and member.readable_db.status
     }
     restored = {restored_with(member, founded(members)) for member in members if member.name in dbs}
     revisions = sorted({*(db.revision for db in dbs.values()), *(restored - {0})})
@@ -234,7 +233,7 @@ def _keys(members: Sequence[MemberEvidence], connection_of: Callable[[MemberEvid
     asked = tuple(sorted({*revisions, *compacted.values()}))
     known: dict[str, dict[int, _State]] = {}
     for member in members:
-        if member.name in dbs and not connection_of(member).bare:
+        if member.name in dbs and connection_of(member).has_python:
             try:
                 states = connection_of(member).call(data_dir.states_at, dbs[member.name].path, asked)
             except RequorumError:
@@ -252,15 +251,15 @@ def _with_snapshots(
     """Each snapshot and each member, at the lower revision of the two: what lives then. Where a snapshot is ahead of every
     member, and was compacted beyond what they hold: what it still holds of their time; one that has all of it is enough."""
     dbs = [
-        (member, member.db)
+        (member, member.readable_db)
         for member in members
-        if isinstance(member.db, DbEvidence) and member.db.sound and not connection_of(member).bare
+        if member.readable_db and member.readable_db.sound and connection_of(member).has_python
     ]
     dbs.sort(key=lambda pair: -pair[1].revision)
     out = []
     for snapshot in snapshots:
         saved, connection = snapshot.db, host_of(snapshot)
-        if not isinstance(saved, DbEvidence) or not saved.sound or connection.bare:
+        if not isinstance(saved, DbEvidence) or not saved.sound or not connection.has_python:
             continue
         comparisons = [
             _compared(member, snapshot, _same_time(db, connection_of(member), saved, connection)) for member, db in dbs
@@ -280,7 +279,7 @@ def _with_snapshots(
 
 def _sealed(saved: DbEvidence) -> bool:
     """Whether a checksum covers all of a snapshot."""
-    return isinstance(saved.checked, Checked) and saved.checked.trailer
+    return saved.status is not None and saved.status.trailer
 
 
 def _with_earlier(
@@ -291,13 +290,13 @@ def _with_earlier(
     for restored in members:
         saved, there = restored.db, connection_of(restored)
         revision = restored_with(restored, boot)
-        if revision < 2 or there.bare or not isinstance(saved, DbEvidence) or not isinstance(restored.log, LogEvidence):
+        if revision < 2 or not there.has_python or not isinstance(saved, DbEvidence) or restored.wal is None:
             continue
         for member in members:
             db, here = member.db, connection_of(member)
-            if here.bare or not isinstance(db, DbEvidence) or not db.sound or not isinstance(member.log, LogEvidence):
+            if not here.has_python or not isinstance(db, DbEvidence) or not db.sound or member.wal is None:
                 continue
-            if member.log.cluster_id not in (0, restored.log.cluster_id):
+            if member.wal.cluster_id not in (0, restored.wal.cluster_id):
                 upto = min(revision, db.revision)
                 pair = _same_time(db, here, saved, there, upto) or _by_remnants(db, here, saved, there, upto)
                 out.append(_compared(member, restored, pair))
@@ -382,9 +381,7 @@ def _revisions(members: Sequence[MemberEvidence]) -> list[Comparison]:
     """The revision that members are at: after the last entry that every unbroken log reaches, of those that were replayed
     exactly; of the others, where several dbs stand at one index."""
     rows = [
-        (member.name, member.db, member.tail)
-        for member in members
-        if isinstance(member.db, DbEvidence) and isinstance(member.tail, Tail)
+        (member.name, member.readable_db, member.replay) for member in members if member.readable_db and member.replay
     ]
     exact = [row for row in rows if not row[2].doubts]
     last = max((db.applied_index for _, db, _ in exact), default=0)
@@ -415,17 +412,17 @@ def _revision_after(
 
 def _at_rest(db: DbEvidence) -> bool:
     """Whether nothing speaks against the index that a db gives itself."""
-    kind = db.footing.kind if isinstance(db.footing, Footing) else ""
+    kind = db.alignment.kind if db.alignment else ""
     return db.applied_index == db.consistent_index and kind in ("", "records", "start")
 
 
 def _cluster(member: MemberEvidence, clusters: Sequence[int]) -> int:
-    if isinstance(member.log, LogEvidence):
-        return member.log.cluster_id
+    if member.wal:
+        return member.wal.cluster_id
     return clusters[0] if len(clusters) == 1 else 0
 
 
 def _term(member: MemberEvidence, index: int) -> int:
     """The term of an entry in a member's log; 0 where it has none."""
-    runs = member.log.runs if isinstance(member.log, LogEvidence) else ()
+    runs = member.wal.runs if member.wal else ()
     return next((run.term for run in runs if run.first <= index <= run.last), 0)

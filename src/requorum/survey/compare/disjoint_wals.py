@@ -12,18 +12,13 @@ import secrets
 from collections.abc import Callable, Iterator, Sequence
 
 from requorum.errors import RequorumError
-from requorum.etcd.binaries import Binaries
 from requorum.evidence.model import (
     NOT_COMPARED,
     Comparison,
     DbEvidence,
     Fork,
-    LiveEvidence,
-    LogEvidence,
-    MemberConfig,
     MemberEvidence,
     Stand,
-    Unknown,
 )
 from requorum.evidence.timelines import of_one_log
 from requorum.hosts.connection import Connection
@@ -37,15 +32,15 @@ def with_served(
 ) -> tuple[Comparison, ...]:
     """Compare each stopped member's db with what a member serves: the one of the highest revision."""
     serving = [
-        (member.live.revision, member.name, member)
+        (member.status.revision, member.name, member)
         for member in members
-        if isinstance(member.live, LiveEvidence) and member.live.leader and not member.live.learner
+        if member.status and member.status.leader and not member.status.learner
     ]
     if not serving:
         return ()
     asked, out = max(serving, key=lambda one: one[:2])[2], []
     for member, db in _untied(members, asked, forks, or_restored=True):
-        if isinstance(member.process, Unknown) or not member.process.running:
+        if member.known_process is None or not member.known_process.running:
             out += _held_against(
                 member, db, connection_of(member), asked, functools.partial(_served, asked, connection_of)
             )
@@ -57,14 +52,14 @@ def with_furthest(
 ) -> tuple[Comparison, ...]:
     """Compare each db with the one of the highest revision, where nothing runs."""
     dbs = [
-        (member.db.revision, member.name, member, member.db)
+        (member.readable_db.revision, member.name, member, member.readable_db)
         for member in members
-        if isinstance(member.db, DbEvidence) and member.db.sound and not connection_of(member).bare
+        if member.readable_db and member.readable_db.sound and connection_of(member).has_python
     ]
     if len(dbs) < 2:
         return ()
     _, _, furthest, saved = max(dbs, key=lambda one: one[:2])
-    began = isinstance(furthest.log, LogEvidence) and furthest.log.restored_at is not None
+    began = furthest.wal is not None and furthest.wal.restored_at is not None
 
     def remnants_of(revision: int, key: str) -> tuple[bytes, bool]:
         asked = connection_of(furthest).call(data_dir.remnants_of, saved.path, revision, key)
@@ -74,7 +69,7 @@ def with_furthest(
 
     out = []
     for member, db in _untied(members, furthest, forks):
-        clusters = {one.log.cluster_id for one in (member, furthest) if isinstance(one.log, LogEvidence)}
+        clusters = {one.wal.cluster_id for one in (member, furthest) if one.wal}
         # a log that shows how its cluster began tells more than its records do
         if db.revision <= saved.revision and not (len(clusters) > 1 and began):
             out += _held_against(member, db, connection_of(member), furthest, remnants_of)
@@ -96,15 +91,15 @@ def _untied(
     for member in members:
         if (
             member is not other
-            and isinstance(member.db, DbEvidence)
-            and member.db.sound
+            and member.readable_db
+            and member.readable_db.sound
             and (not of_one_log(member, other, forks) or (or_restored and _restored(member) and not _restored(other)))
         ):
-            yield member, member.db
+            yield member, member.readable_db
 
 
 def _restored(member: MemberEvidence) -> bool:
-    return isinstance(member.log, LogEvidence) and bool(member.log.restored_at)
+    return member.wal is not None and bool(member.wal.restored_at)
 
 
 def _held_against(
@@ -119,7 +114,7 @@ def _held_against(
     key, names = secrets.token_hex(32), (member.name, other.name)
     same = tuple(Stand(member=name, value="the same") for name in names)
     unknown = [Comparison(kind="not-compared", what=NOT_COMPARED, stands=same)]
-    if here.bare:
+    if not here.has_python:
         return unknown
     try:
         asked, whole = remnants_of(db.revision, key)
@@ -140,7 +135,7 @@ def _held_against(
 def _served(
     asked: MemberEvidence, connection_of: Callable[[MemberEvidence], Connection], revision: int, key: str
 ) -> tuple[bytes, bool]:
-    if not isinstance(asked.config, MemberConfig) or not isinstance(asked.tools, Binaries):
+    if asked.known_config is None or asked.binaries is None:
         raise RequorumError(f"{asked.name} cannot be asked")
-    endpoint = Endpoint(host=connection_of(asked), tools=asked.tools, config=asked.config)
+    endpoint = Endpoint(host=connection_of(asked), tools=asked.binaries, config=asked.known_config)
     return endpoint.call(live_keys.remnants, revision, key)

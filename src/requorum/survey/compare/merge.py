@@ -12,7 +12,6 @@ from requorum.etcdfiles.faults import EtcdFileError
 from requorum.evidence import merge_plan
 from requorum.evidence.merge_plan import Route
 from requorum.evidence.model import (
-    Checked,
     DbEvidence,
     Fork,
     LogEvidence,
@@ -55,7 +54,7 @@ def merge(
 
     def where(name: str) -> tuple[Connection, str]:
         member = _named(members, name)
-        return connection_of(member), member.log.wal_dir if isinstance(member.log, LogEvidence) else member.wal_dir
+        return connection_of(member), member.wal.wal_dir if member.wal else member.wal_dir
 
     for route in merge_plan.routes(members, without, forks):
         tail = None
@@ -111,13 +110,13 @@ def _named(members: Sequence[MemberEvidence], name: str) -> MemberEvidence:
 def _exact(route: Route, members: Sequence[MemberEvidence], where: Where) -> Tail | None:
     """A simulated replay where the base lies; None where that cannot be done."""
     base = route.base or _named(members, route.follows)
-    if route.base is not None and not (isinstance(base.db, DbEvidence) and isinstance(base.db.checked, Checked)):
+    if route.base is not None and not (base.readable_db and base.readable_db.status):
         return None
     host, wal_dir = where(base.name)
-    if host.bare:
+    if not host.has_python:
         return None
     own = tuple((piece.first, piece.last) for piece in route.pieces if piece.member == base.name)
-    db = base.db.path if route.base is not None and isinstance(base.db, DbEvidence) else ""
+    db = base.readable_db.path if route.base is not None and base.readable_db else ""
     try:
         elsewhere = brought([piece for piece in route.pieces if piece.member != base.name], where, MOST)
         if elsewhere is None:
@@ -131,12 +130,12 @@ def _exact(route: Route, members: Sequence[MemberEvidence], where: Where) -> Tai
 def _expect(route: Route, where: Where) -> None:
     """Let the db that a route begins with be read in full with the replay in mind, should that come."""
     elsewhere = [piece for piece in route.pieces if route.base is not None and piece.member != route.base.name]
-    if route.base is None or not elsewhere or not isinstance(route.base.db, DbEvidence):
+    if route.base is None or not elsewhere or route.base.readable_db is None:
         return
     host, _ = where(route.base.name)
     with contextlib.suppress(RequorumError):
-        if not host.bare and (entries := brought(elsewhere, where, MOST_EXPECTED)) is not None:
-            host.call(data_dir.expect_replay, route.base.db.path, entries)
+        if host.has_python and (entries := brought(elsewhere, where, MOST_EXPECTED)) is not None:
+            host.call(data_dir.expect_replay, route.base.readable_db.path, entries)
 
 
 def _bound(route: Route, members: Sequence[MemberEvidence]) -> Tail:

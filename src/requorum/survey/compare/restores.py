@@ -22,13 +22,18 @@ def told(
     members: Sequence[MemberEvidence], connection_of: Callable[[MemberEvidence], Connection]
 ) -> Sequence[MemberEvidence]:
     """The members, with all that restored ones have written since; as they are where all disks are of one cluster."""
-    clusters = {member.log.cluster_id for member in members if isinstance(member.log, LogEvidence)}
+    clusters = {member.wal.cluster_id for member in members if member.wal}
     return [_told(member, connection_of(member)) for member in members] if len(clusters - {0}) > 1 else members
 
 
 def _told(member: MemberEvidence, connection: Connection) -> MemberEvidence:
     log, db = member.log, member.db
-    if not isinstance(log, LogEvidence) or not isinstance(db, DbEvidence) or not log.restored_at or connection.bare:
+    if (
+        not isinstance(log, LogEvidence)
+        or not isinstance(db, DbEvidence)
+        or not log.restored_at
+        or not connection.has_python
+    ):
         return member
     if not db.sound or log.last_index - log.restored_at > MOST_ENTRIES:
         return member

@@ -23,11 +23,11 @@ _Sums = dict[str, tuple[int | None, ...]]
 
 def forks(members: Sequence[MemberEvidence], connection_of: Where) -> tuple[Fork, ...]:
     """Where the histories of the members of each cluster part, under the same index and term."""
-    clusters = sorted({member.log.cluster_id for member in members if isinstance(member.log, LogEvidence)})
+    clusters = sorted({member.wal.cluster_id for member in members if member.wal})
     found: list[Fork] = []
     for cluster in clusters:
         found += _forks(
-            [member for member in members if isinstance(member.log, LogEvidence) and member.log.cluster_id == cluster],
+            [member for member in members if member.wal and member.wal.cluster_id == cluster],
             connection_of,
         )
     return tuple(found)
@@ -66,8 +66,8 @@ def _shared(group: Sequence[MemberEvidence]) -> list[tuple[int, int, int, list[M
 
 
 def _log(member: MemberEvidence) -> LogEvidence:
-    assert isinstance(member.log, LogEvidence)
-    return member.log
+    assert member.wal
+    return member.wal
 
 
 def _sums(holders: Sequence[MemberEvidence], ranges: Sequence[Range], connection_of: Where) -> _Sums:

@@ -9,7 +9,7 @@ from requorum.deployments.values import Deployment
 from requorum.errors import RequorumError, Unreachable
 from requorum.etcd import binaries, versions
 from requorum.etcd.binaries import Binaries
-from requorum.evidence.model import DbEvidence, MemberEvidence, Unknown
+from requorum.evidence.model import MemberEvidence, Unknown
 from requorum.hosts.connection import Connection
 from requorum.hosts.system import commands, cri, processes
 
@@ -59,9 +59,9 @@ def _tools_in_container(
 def version_of_images(members: Sequence[MemberEvidence]) -> str:
     """etcd's version by the images that it runs in, by what their dbs were last written with where no tag tells; empty where
     there are none."""
-    inside = [member for member in members if not isinstance(member.deployment, Unknown) and member.deployment.image]
-    named = [member.deployment.version for member in inside if not isinstance(member.deployment, Unknown)]
-    written = [member.db.cluster_version for member in inside if isinstance(member.db, DbEvidence)]
+    inside = [member for member in members if member.known_deployment and member.known_deployment.image]
+    named = [member.known_deployment.version for member in inside if member.known_deployment]
+    written = [member.readable_db.cluster_version for member in inside if member.readable_db]
     known = [version for version in named if version] or [
         version for version in written if version and not version.startswith("3.0.")
     ]

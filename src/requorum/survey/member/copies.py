@@ -87,7 +87,7 @@ class Mirror:
     """A connection that reads etcd's files from the copies made so far, and passes every other call to its host."""
 
     local = False
-    bare = False
+    has_python = True
     why_bare = ""
 
     def __init__(self, host: Connection, root: Path, tell: Tell) -> None:

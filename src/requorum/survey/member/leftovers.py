@@ -6,7 +6,6 @@ from collections.abc import Callable, Sequence
 from dataclasses import replace
 from functools import partial
 
-from requorum.deployments.config import MemberConfig
 from requorum.deployments.values import Deployment
 from requorum.errors import RequorumError
 from requorum.etcdfiles.datadir import Layout
@@ -35,7 +34,7 @@ def look(
     others: Sequence[str],
 ) -> Around | Unknown:
     """Look around one member on its host, in one call."""
-    if connection.bare:
+    if not connection.has_python:
         return Unknown(code="no-python", unknown="there is no Python on its host to look around with")
     try:
         return connection.call(
@@ -68,9 +67,9 @@ def without_each_other(members: Sequence[MemberEvidence]) -> list[MemberEvidence
 
 
 def _dirs(member: MemberEvidence) -> tuple[str, ...]:
-    if isinstance(member.place, Unknown):
+    if member.layout is None:
         return (member.data_dir, f"{member.data_dir}/member")
-    return (member.place.data_dir, f"{member.place.data_dir}/member")
+    return (member.layout.data_dir, f"{member.layout.data_dir}/member")
 
 
 def snapshots(
@@ -87,11 +86,11 @@ def snapshots(
     every restore); where no log and no db tells any, by a peer URL of the configurations.
     """
     ids, urls = _known(members)
-    known = {(host_of(member), member.db.path) for member in members if isinstance(member.db, DbEvidence)}
+    known = {(host_of(member), member.readable_db.path) for member in members if member.readable_db}
     known |= {(snapshot.host, snapshot.path) for snapshot in given}
     rows: list[tuple[str, MemberEvidence, str]] = []
     for member in members:
-        for copy in _dbs(member.around) if isinstance(member.around, Around) else ():
+        for copy in _dbs(member.leftovers) if member.leftovers else ():
             path = copy.path if isinstance(copy, FoundFile) else copy.db
             ours = ids & set(copy.ids) if ids else urls & set(copy.urls)
             if ours and not copy.note and (host_of(member), path) not in known:
@@ -106,9 +105,9 @@ def snapshots(
 
 def _running(member: MemberEvidence, path: str) -> bool:
     """Whether a process may be writing to a file now: it has the files of the folder that this one lies in."""
-    if not isinstance(member.around, Around):
+    if member.leftovers is None:
         return False
-    return any(os.path.dirname(file.path) == os.path.dirname(path) for file in member.around.held)
+    return any(os.path.dirname(file.path) == os.path.dirname(path) for file in member.leftovers.held)
 
 
 def _read(connection: Connection, path: str, host: str, *, in_full: bool) -> SnapshotEvidence:
@@ -129,12 +128,12 @@ def _dbs(found: Around) -> "list[FoundFile | FoundFolder]":
 def _known(members: Sequence[MemberEvidence]) -> tuple[set[int], set[str]]:
     """The members of this cluster: by id, as the logs of most members' cluster and the dbs beside them know them, and by peer
     URL, as the configurations do."""
-    logs = [member.log for member in members if isinstance(member.log, LogEvidence) and member.log.cluster_id]
+    logs = [member.wal for member in members if member.wal and member.wal.cluster_id]
     clusters = Counter(log.cluster_id for log in logs).most_common(1)
     chosen = clusters[0][0] if clusters else 0
     ids: set[int] = set()
     for member in members:
-        log, db = member.log, member.db
+        log, db = member.wal, member.db
         if isinstance(log, LogEvidence) and log.cluster_id:
             if log.cluster_id != chosen:
                 continue
@@ -142,5 +141,5 @@ def _known(members: Sequence[MemberEvidence]) -> tuple[set[int], set[str]]:
             ids |= {member_id for voter_set in log.voter_sets for member_id in (*voter_set.voters, *voter_set.learners)}
         if isinstance(db, DbEvidence):
             ids |= {peer.id for peer in db.peers}
-    urls = {url for member in members if isinstance(member.config, MemberConfig) for url in member.config.peer_urls}
+    urls = {url for member in members if member.known_config for url in member.known_config.peer_urls}
     return ids - {0}, urls

@@ -26,9 +26,9 @@ def _copies(host: Connection, place: Place, config: MemberConfig) -> list[tuple[
 
 def with_certificates(host: Connection, member: MemberEvidence) -> MemberEvidence:
     """A member with the certificate that its host keeps, and the one that this machine keeps of it."""
-    if not isinstance(member.place, Place) or not isinstance(member.config, MemberConfig):
+    if member.layout is None or member.known_config is None:
         return member
-    there, here = (_read(*copy) for copy in _copies(host, member.place, member.config))
+    there, here = (_read(*copy) for copy in _copies(host, member.layout, member.known_config))
     return replace(member, power_off=there, power_off_here=here)
 
 

@@ -173,29 +173,25 @@ def hashed(
 ) -> list[MemberEvidence]:
     """The same members, those that serve with the hash of their records up to the lowest revision among them: two that serve
     with different data call themselves healthy all the same."""
-    led = [
-        member
-        for member in members
-        if isinstance(member.live, LiveEvidence) and member.live.leader and not member.live.learner
-    ]
-    asked = [member for member in led if isinstance(member.config, MemberConfig) and isinstance(member.tools, Binaries)]
+    led = [member for member in members if member.status and member.status.leader and not member.status.learner]
+    asked = [member for member in led if member.known_config and member.binaries]
     if len(asked) < 2:
         return list(members)
-    revision = min(member.live.revision for member in asked if isinstance(member.live, LiveEvidence))
+    revision = min(member.status.revision for member in asked if member.status)
     results = at_once(lambda member: _with_hash(connection_of(member), member, revision), asked)
     return [replace(member, live=results[asked.index(member)]) if member in asked else member for member in members]
 
 
 def _with_hash(connection: Connection, member: MemberEvidence, revision: int) -> LiveEvidence:
-    assert isinstance(member.config, MemberConfig)
-    assert isinstance(member.tools, Binaries)
-    assert isinstance(member.live, LiveEvidence)
-    endpoint = Endpoint(host=connection, tools=member.tools, config=member.config)
+    assert member.known_config
+    assert member.binaries
+    assert member.status
+    endpoint = Endpoint(host=connection, tools=member.binaries, config=member.known_config)
     try:
         answer = endpoint.json(["endpoint", "hashkv", "--rev", str(revision)], HASH_SECONDS)[0]["HashKV"]
         digest = f"{int(answer['hash']):x} revision {revision}, compacted at {int(answer.get('compact_revision', 0))}"
     except Denied as err:
-        return replace(member.live, denied=err.message)
+        return replace(member.status, denied=err.message)
     except (RequorumError, commands.ProgramError, KeyError, IndexError, TypeError, ValueError):
-        return member.live
-    return replace(member.live, hash=digest)
+        return member.status
+    return replace(member.status, hash=digest)

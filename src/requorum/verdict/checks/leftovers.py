@@ -17,10 +17,6 @@ from requorum.evidence.leftovers import (
     FoundRun,
 )
 from requorum.evidence.model import (
-    DbEvidence,
-    LiveEvidence,
-    LogEvidence,
-    MemberConfig,
     MemberEvidence,
     Survey,
     Unknown,
@@ -64,8 +60,8 @@ def findings(survey: Survey) -> list[Finding]:
 
 def renamed(member: MemberEvidence) -> str:
     """The folder with a member's data, where somebody has given it another name than ``member`` in its data dir."""
-    db = member.db.path if isinstance(member.db, DbEvidence) else ""
-    log = member.log.wal_dir if isinstance(member.log, LogEvidence) else ""
+    db = member.readable_db.path if member.readable_db else ""
+    log = member.wal.wal_dir if member.wal else ""
     for path, end in ((db, "/snap/db"), (log, "/wal")):
         folder = path.removesuffix(end)
         inside = folder.removeprefix(f"{member.data_dir}/")
@@ -78,7 +74,7 @@ _V2 = "they are in no db, so a rebuild or a snapshot does not hold them; they st
 
 
 def _serves(member: MemberEvidence) -> bool:
-    return isinstance(member.live, LiveEvidence) and bool(member.live.leader)
+    return member.status is not None and bool(member.status.leader)
 
 
 def _of(member: MemberEvidence, around: Around, survey: Survey) -> Iterator[tuple[FindingCode, Level, str]]:
@@ -141,13 +137,11 @@ def _holds(item: FoundFile | FoundFolder) -> str:
 def _is_a_neighbour(survey: Survey, folder: FoundFolder) -> bool:
     """Whether a folder is of a cluster of its own on the same hosts, as Kubernetes' etcd-events: by its id, and its peer ports,
     as no two etcds of a host share one. What this cluster held before a restore has another id, too, but the same ports."""
-    clusters = {member.log.cluster_id for member in survey.members if isinstance(member.log, LogEvidence)} - {0}
+    clusters = {member.wal.cluster_id for member in survey.members if member.wal} - {0}
     if not (clusters and folder.cluster_id and folder.urls) or folder.cluster_id in clusters:
         return False
-    urls = [
-        url for member in survey.members if isinstance(member.config, MemberConfig) for url in member.config.peer_urls
-    ]
-    peers = [peer for member in survey.members if isinstance(member.db, DbEvidence) for peer in member.db.peers]
+    urls = [url for member in survey.members if member.known_config for url in member.known_config.peer_urls]
+    peers = [peer for member in survey.members if member.readable_db for peer in member.readable_db.peers]
     urls += [url for peer in peers for url in peer.peer_urls]
     return not _ports(urls) & _ports(folder.urls)
 
@@ -157,8 +151,8 @@ def _ports(urls: Sequence[str]) -> set[str]:
 
 
 def _folder(member: MemberEvidence, folder: FoundFolder) -> tuple[FindingCode, Level, str]:
-    log = member.log if isinstance(member.log, LogEvidence) else None
-    db = member.db if isinstance(member.db, DbEvidence) else None
+    log = member.wal if member.wal else None
+    db = member.readable_db if member.readable_db else None
     whose = f"of member {folder.member_id:x}" if folder.member_id else "of a member"
     if log is not None and folder.member_id == log.member_id:
         whose = "of this very member"
@@ -204,14 +198,14 @@ def _way_out(run: str, those: Sequence[tuple[MemberEvidence, FoundRun]]) -> str:
 def moved_away(survey: Survey) -> str:
     """Where the members' data lies, if no data dir holds any: a run that is half done has set it aside; or logs beside them go on
     behind their dbs, and whoever restores such a db gives up what its log holds. Empty where nothing is to be put back."""
-    if any(isinstance(member.db, DbEvidence) or isinstance(member.log, LogEvidence) for member in survey.members):
+    if any(member.readable_db or member.wal for member in survey.members):
         return ""
     if run := _set_aside(survey):
         return run
     found = [
-        (member.name, max(member.around.folders, key=lambda folder: (folder.last_term, folder.last_index)))
+        (member.name, max(member.leftovers.folders, key=lambda folder: (folder.last_term, folder.last_index)))
         for member in survey.members
-        if isinstance(member.around, Around) and member.around.folders
+        if member.leftovers and member.leftovers.folders
     ]
     if not any(folder.db and folder.last_index > folder.consistent_index for _, folder in found):
         return ""
@@ -244,7 +238,7 @@ def _unfinished(survey: Survey) -> dict[str, list[tuple[MemberEvidence, FoundRun
     """Return the members' records of each run that has not ended. Most members decide, since one may have missed the end."""
     found: dict[str, list[tuple[MemberEvidence, FoundRun]]] = {}
     for member in survey.members:
-        for run in member.around.runs if isinstance(member.around, Around) else ():
+        for run in member.leftovers.runs if member.leftovers else ():
             found.setdefault(run.run, []).append((member, run))
     return {
         name: [(member, run) for member, run in those if run.half_done]
@@ -338,7 +332,7 @@ def _rescue(member: MemberEvidence, around: Around) -> str:
 
 def refusal(survey: Survey) -> str:
     """Why nothing may be stopped: what some etcd holds would be gone with it."""
-    holding = [member for member in survey.members if isinstance(member.around, Around) and member.around.held]
+    holding = [member for member in survey.members if member.leftovers and member.leftovers.held]
     if not holding:
         return ""
     return (
@@ -350,7 +344,7 @@ def refusal(survey: Survey) -> str:
 def v2_keys(survey: Survey) -> str:
     """How many keys of the v2 API there are, by the member that shows most; empty where there are none."""
     most = max(
-        (member.around for member in survey.members if isinstance(member.around, Around)),
+        (member.leftovers for member in survey.members if member.leftovers),
         key=lambda around: around.v2_keys,
         default=None,
     )

@@ -8,7 +8,7 @@ import itertools
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
 
-from requorum.evidence.model import DbEvidence, Footing, LiveEvidence, LogEvidence, MemberEvidence, Survey
+from requorum.evidence.model import DbEvidence, LiveEvidence, LogEvidence, MemberEvidence, Survey
 from requorum.verdict.checks.members import not_seen
 from requorum.verdict.checks.stopped_disk import IN_FLIGHT, ahead_of_live
 from requorum.verdict.cluster.db_checks import restored_beside
@@ -128,7 +128,7 @@ def _another_cluster(apart: Sequence[MemberEvidence], cluster: Electorate) -> st
 
 
 def _leads(member: MemberEvidence) -> bool:
-    return isinstance(member.live, LiveEvidence) and bool(member.live.leader)
+    return member.status is not None and bool(member.status.leader)
 
 
 def _is_of(member: MemberEvidence, cluster: Electorate) -> bool:
@@ -137,19 +137,19 @@ def _is_of(member: MemberEvidence, cluster: Electorate) -> bool:
 
 
 def _live(member: MemberEvidence) -> LiveEvidence:
-    assert isinstance(member.live, LiveEvidence)
-    return member.live
+    assert member.status
+    return member.status
 
 
 def _different(led: Sequence[MemberEvidence]) -> Reason[Conflict] | None:
     """How members that serve contradict each other, or their own disks; None when nothing shows that."""
     for member in led:
         db, log = member.db, member.log
-        if isinstance(log, LogEvidence) and isinstance(db, DbEvidence) and isinstance(db.footing, Footing):
-            if db.footing.kind in ("moved", "unclear", "refuted"):
+        if isinstance(log, LogEvidence) and isinstance(db, DbEvidence) and db.alignment:
+            if db.alignment.kind in ("moved", "unclear", "refuted"):
                 return Reason(
                     "db contradicts wal",
-                    f"{member.name} serves from a db that its log cannot have made: {db.footing.why}",
+                    f"{member.name} serves from a db that its log cannot have made: {db.alignment.why}",
                 )
             if log.last_index < db.consistent_index - IN_FLIGHT:
                 return Reason(

@@ -7,12 +7,9 @@ from requorum.evidence.majority import not_compared, not_found_again
 from requorum.evidence.model import (
     BY_HAND,
     SHORT,
-    DbEvidence,
     Fault,
-    LiveEvidence,
     LogEvidence,
     MemberEvidence,
-    Place,
     Survey,
     Unknown,
 )
@@ -40,7 +37,7 @@ def not_seen(survey: Survey, member: MemberEvidence) -> bool:
     no member that is stopped."""
     hosts = {host.name for host in survey.hosts if host.unreachable}
     denied = isinstance(member.db, Unknown) and member.db.code == "denied"
-    lost = isinstance(member.config, Unknown) and not member.data_dir and not isinstance(member.deployment, Unknown)
+    lost = member.known_config is None and not member.data_dir and member.known_deployment is not None
     return not member.reachable or member.host in hosts or denied or lost
 
 
@@ -144,17 +141,17 @@ def member_findings(survey: Survey, cluster: Electorate) -> list[Finding]:
             f"cluster is back"
         )
         out.append(Finding(code="known-etcd-bugs", level="warning", subject="cluster", text=text, name="known-faults"))
-    answers = [member.live for member in survey.members if isinstance(member.live, LiveEvidence)]
+    answers = [member.status for member in survey.members if member.status]
     if denied := next((answer.denied for answer in answers if answer.denied), ""):
         out.append(
             Finding(code="auth-enabled", level="info", subject="cluster", text=f"no hashes were compared: {denied}")
         )
     for member in survey.members:
         out += certificate_findings(member, clocks.suspected_error(survey, member.host))
-        supervised = not isinstance(member.deployment, Unknown)  # a copied data dir is only read
-        if supervised and isinstance(member.place, Place) and member.place.obstacle:
-            text = f"it cannot be recovered as it lies: {member.place.obstacle}: {member.place.remedy}"
-            lost = isinstance(member.db, Unknown) or isinstance(member.log, Unknown)
+        supervised = member.known_deployment is not None  # a copied data dir is only read
+        if supervised and member.layout and member.layout.obstacle:
+            text = f"it cannot be recovered as it lies: {member.layout.obstacle}: {member.layout.remedy}"
+            lost = member.readable_db is None or member.wal is None
             out.append(
                 Finding(
                     code="layout-obstacle",
@@ -164,7 +161,7 @@ def member_findings(survey: Survey, cluster: Electorate) -> list[Finding]:
                     name="layout",
                 )
             )
-        if not isinstance(member.deployment, Unknown) and member.deployment.fenced_by.startswith(BY_HAND):
+        if member.known_deployment and member.known_deployment.fenced_by.startswith(BY_HAND):
             text = "it is fenced, and cannot start: requorum fence --lift ends that, requorum recover takes it over"
             out.append(Finding(code="fenced", level="warning", subject=member.name, text=text))
         if member.hindrance:
@@ -184,9 +181,9 @@ def member_findings(survey: Survey, cluster: Electorate) -> list[Finding]:
             out.append(Finding(code="writes-not-confirmed", level="info", subject=member.name, text=text))
         if member.reachable or not any(host.unreachable for host in survey.hosts if host.name == member.host):
             out += _faults(member, unseen=not_seen(survey, member))
-        if member in cluster.counted and not isinstance(member.log, Unknown) and not isinstance(member.db, Unknown):
+        if member in cluster.counted and member.wal and member.readable_db:
             reason = unfit(member)
-            if reason and not (member.log.faults and reason.code == "wal-damaged"):
+            if reason and not (member.wal.faults and reason.code == "wal-damaged"):
                 swallow = reason.code == "db-ahead-of-wal"
                 text = f"must not start as it is: {reason}"
                 out.append(
@@ -197,9 +194,9 @@ def member_findings(survey: Survey, cluster: Electorate) -> list[Finding]:
                         text=text,
                     )
                 )
-        if isinstance(member.live, Unknown) and not isinstance(member.process, Unknown) and member.process.running:
-            pids = ", ".join(str(pid) if pid else "another container's" for pid in member.process.pids)
-            ports = ", ".join(str(port) for port in member.process.ports)
+        if member.status is None and member.known_process and member.known_process.running:
+            pids = ", ".join(str(pid) if pid else "another container's" for pid in member.known_process.pids)
+            ports = ", ".join(str(port) for port in member.known_process.ports)
             text = f"a live process holds these files (pid {pids}" + (f", ports {ports})" if ports else ")")
             out.append(
                 Finding(
@@ -209,9 +206,7 @@ def member_findings(survey: Survey, cluster: Electorate) -> list[Finding]:
                     text=f"{text}; they may change while they are read",
                 )
             )
-    alarms = sorted(
-        {alarm for member in survey.members if isinstance(member.db, DbEvidence) for alarm in member.db.alarms}
-    )
+    alarms = sorted({alarm for member in survey.members if member.readable_db for alarm in member.readable_db.alarms})
     out += [
         Finding(code="alarm-active", level="warning", subject="cluster", text=f"alarm raised: {alarm}")
         for alarm in alarms

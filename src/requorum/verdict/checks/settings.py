@@ -10,14 +10,10 @@ from urllib.parse import urlsplit
 
 from requorum.etcd.versions import minor_of, numbers
 from requorum.evidence.model import (
-    DbEvidence,
-    LogEvidence,
     MemberConfig,
     MemberEvidence,
-    Place,
     Setting,
     Survey,
-    Unknown,
 )
 from requorum.verdict.checks.versions import program_of
 from requorum.verdict.codes import Refusal
@@ -57,8 +53,8 @@ def reached_at(survey: Survey) -> set[str]:
     urls = [
         url
         for member in survey.members
-        if isinstance(member.config, MemberConfig)
-        for url in (*member.config.peer_urls, member.config.endpoint)
+        if member.known_config
+        for url in (*member.known_config.peer_urls, member.known_config.endpoint)
     ]
     return {urlsplit(url).hostname or "" for url in urls}
 
@@ -154,7 +150,7 @@ def _unknown(member: MemberEvidence, config: MemberConfig, survey: Survey) -> li
 
 def _quota(member: MemberEvidence, config: MemberConfig) -> list[Finding]:
     """A db that is over its quota: etcd raises NOSPACE at the first write, and takes none any more."""
-    if not isinstance(member.db, DbEvidence) or config.quota <= 0 or member.db.total_size < config.quota * NEAR:
+    if member.readable_db is None or config.quota <= 0 or member.readable_db.total_size < config.quota * NEAR:
         return []
     places = [
         f"{setting.where}: {setting.spelled.rstrip(':')}"
@@ -162,8 +158,8 @@ def _quota(member: MemberEvidence, config: MemberConfig) -> list[Finding]:
         if setting.name == "quota-backend-bytes"
     ]
     named = places[-1] if places else "no quota-backend-bytes is set, so etcd's default holds"
-    sizes = f"its db has {member.db.total_size // _MIB} MiB, the quota is {config.quota // _MIB} MiB"
-    if member.db.total_size >= config.quota:
+    sizes = f"its db has {member.readable_db.total_size // _MIB} MiB, the quota is {config.quota // _MIB} MiB"
+    if member.readable_db.total_size >= config.quota:
         text = f"{named}: {sizes}: etcd raises NOSPACE at the first write and then takes none; raise the quota, or defragment"
         return [Finding(code="quota-exceeded", level="danger", subject=member.name, text=text)]
     return [
@@ -173,11 +169,9 @@ def _quota(member: MemberEvidence, config: MemberConfig) -> list[Finding]:
 
 def _impostor(member: MemberEvidence, config: MemberConfig, survey: Survey) -> list[Finding]:
     """An empty dir beside others' data, and a configuration that says "new": what starts there begins a cluster."""
-    empty = isinstance(member.db, Unknown) and isinstance(member.log, Unknown)
-    empty = empty and isinstance(member.place, Place) and member.place.used == 0 and member.reachable
-    others = [
-        other.name for other in survey.members if isinstance(other.db, DbEvidence) or isinstance(other.log, LogEvidence)
-    ]
+    empty = member.readable_db is None and member.wal is None
+    empty = empty and member.layout is not None and member.layout.used == 0 and member.reachable
+    others = [other.name for other in survey.members if other.readable_db or other.wal]
     if not empty or not others or config.state != "new":
         return []
     alone = len([peer for peer in config.initial_cluster.split(",") if peer.strip()]) < 2

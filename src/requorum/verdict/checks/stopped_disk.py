@@ -11,9 +11,8 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Literal
 
-from requorum.evidence.leftovers import Around
 from requorum.evidence.majority import held_alone, writes_after
-from requorum.evidence.model import DbEvidence, Footing, LiveEvidence, LogEvidence, MemberEvidence, Survey, Tail
+from requorum.evidence.model import DbEvidence, LiveEvidence, LogEvidence, MemberEvidence, Survey
 from requorum.evidence.ranges import count, within
 from requorum.evidence.revision_bumps import at_most
 from requorum.evidence.timelines import fork_of, known_commit, of_one_log, restored_at
@@ -53,13 +52,13 @@ class _Running:
 
     @property
     def logs(self) -> list[LogEvidence]:
-        return [member.log for member in self.members if isinstance(member.log, LogEvidence)]
+        return [member.wal for member in self.members if member.wal]
 
     @property
     def recorded_restore(self) -> int:
         """The revision that requorum rebuilt this cluster from, if every one of them keeps the run's record; else 0."""
         clusters = {live.cluster_id for live in self.answers} - {0}
-        kept = [member.around.runs if isinstance(member.around, Around) else () for member in self.members]
+        kept = [member.leftovers.runs if member.leftovers else () for member in self.members]
         return min(
             max((run.source_revision for run in runs if run.rebuilt_cluster_id in clusters), default=0) for runs in kept
         )
@@ -81,7 +80,7 @@ def ahead_of_live(survey: Survey, member: MemberEvidence, *, estimate: bool = Tr
     ``estimate``: also count a disk that is past the revision at which the running cluster was restored. Once the rebuild
     is cleaned up, that revision is only known as a lower bound, which can drop when the cluster compacts its history.
     """
-    led = [(one, one.live) for one in survey.members if isinstance(one.live, LiveEvidence) and one.live.leader]
+    led = [(one, one.status) for one in survey.members if one.status and one.status.leader]
     if not led or any(one.name == member.name for one, _ in led):
         return None
     running = _Running([one for one, _ in led], [live for _, live in led])
@@ -95,7 +94,7 @@ def ahead_of_live(survey: Survey, member: MemberEvidence, *, estimate: bool = Tr
         return diverged  # the fork point is in WAL files that were purged
     forks = [index for other in running.members if (index := fork_of(member, other, survey.forks))]
     ahead = _commit_ahead(member, running, forks) or _revision_ahead(member, running)
-    if ahead and runs_now(member) and not isinstance(member.live, LiveEvidence) and not forks:
+    if ahead and runs_now(member) and member.status is None and not forks:
         later = "its etcd runs but does not answer, and may have replicated writes since the others did"
         ahead = diverged or _suspected(
             member, "disk may be ahead", f"{ahead.detail}; {later}: stop it, then survey again"
@@ -111,9 +110,9 @@ def ahead_of_live(survey: Survey, member: MemberEvidence, *, estimate: bool = Tr
 
 def _of_another_cluster(member: MemberEvidence, running: _Running) -> bool:
     """Return whether the WAL's cluster ID, or without a WAL the db's member IDs, are not the running cluster's."""
-    if isinstance(member.log, LogEvidence):
-        return member.log.cluster_id not in {0, *(live.cluster_id for live in running.answers)}
-    named = {peer.id for peer in member.db.peers} if isinstance(member.db, DbEvidence) else set()
+    if member.wal:
+        return member.wal.cluster_id not in {0, *(live.cluster_id for live in running.answers)}
+    named = {peer.id for peer in member.readable_db.peers} if member.readable_db else set()
     return bool(named and running.ids) and not named & running.ids
 
 
@@ -137,16 +136,16 @@ def _past_the_restore(member: MemberEvidence, running: _Running) -> int:
     """Return an upper bound of the disk's writes after the revision at which the running cluster was restored, or 0 if none of
     them is committed."""
     began, db = running.restored_at, member.db
-    if not (began and isinstance(member.log, LogEvidence) and isinstance(db, DbEvidence) and db.sound):
+    if not (began and member.wal and isinstance(db, DbEvidence) and db.sound):
         return 0
     return writes_after(member, began) if _committed_revision(member, db) > began else 0
 
 
 def _committed_revision(member: MemberEvidence, db: DbEvidence) -> int:
     """Return the db's revision plus the committed writes that it has not applied yet, if their replay is exact."""
-    if not isinstance(member.tail, Tail) or member.tail.doubts:
+    if member.replay is None or member.replay.doubts:
         return db.revision
-    return db.revision + count(within(member.tail.writes, 0, known_commit(member)))
+    return db.revision + count(within(member.replay.writes, 0, known_commit(member)))
 
 
 def _other_cluster_ahead(member: MemberEvidence, running: _Running, past: int) -> Ahead | None:
@@ -162,7 +161,7 @@ def _other_cluster_ahead(member: MemberEvidence, running: _Running, past: int) -
         )
     if held <= running.revision:
         return None
-    number = f" (id {member.log.cluster_id:x})" if isinstance(member.log, LogEvidence) else ""
+    number = f" (id {member.wal.cluster_id:x})" if member.wal else ""
     return _suspected(
         member,
         "disk may be ahead",
@@ -173,8 +172,8 @@ def _other_cluster_ahead(member: MemberEvidence, running: _Running, past: int) -
 
 def _exact_revision(member: MemberEvidence) -> int:
     """Return the db's revision, or that after replaying the WAL if the replay is exact."""
-    tail = member.tail.revision if isinstance(member.tail, Tail) and not member.tail.doubts else 0
-    return max(member.db.revision if isinstance(member.db, DbEvidence) else 0, tail)
+    tail = member.replay.revision if member.replay and not member.replay.doubts else 0
+    return max(member.readable_db.revision if member.readable_db else 0, tail)
 
 
 def _forked_by_force(member: MemberEvidence, running: _Running, forks: Sequence[int]) -> Ahead | None:
@@ -213,7 +212,7 @@ def _revision_ahead(member: MemberEvidence, running: _Running) -> Ahead | None:
         return None
     if running.ids and not running.ids & {peer.id for peer in db.peers}:
         return None
-    if isinstance(db.footing, Footing) and db.footing.kind == "refuted":
+    if db.alignment and db.alignment.kind == "refuted":
         return None
     return Ahead(
         code="disk ahead",
@@ -238,8 +237,8 @@ def _unconfirmed(member: MemberEvidence, running: _Running, forks: Sequence[int]
     others were asked."""
     if runs_now(member):
         return None
-    log = member.log if isinstance(member.log, LogEvidence) else None
-    db = member.db if isinstance(member.db, DbEvidence) else None
+    log = member.wal if member.wal else None
+    db = member.readable_db if member.readable_db else None
     committed = max(log.commit if log else 0, db.applied_index if db else 0)
     if forks and min(forks) <= committed:
         detail = f"it shows that entry {min(forks)} was committed, and those that serve have another entry there"
@@ -264,9 +263,9 @@ def _in_running_wal(member: MemberEvidence, index: int, running: _Running) -> bo
     answers without having anything that they lack.
     """
     newest = max(running.logs, key=lambda log: log.last, default=None)
-    if newest is None or not isinstance(member.log, LogEvidence):
+    if newest is None or member.wal is None:
         return False
-    terms = [[run.term for run in log.runs if run.first <= index <= run.last] for log in (member.log, newest)]
+    terms = [[run.term for run in log.runs if run.first <= index <= run.last] for log in (member.wal, newest)]
     return bool(terms[0]) and terms[0] == terms[1]
 
 

@@ -5,12 +5,8 @@ from collections.abc import Sequence
 
 from requorum.etcd.versions import minor_of
 from requorum.evidence.model import (
-    Binaries,
-    DbEvidence,
     MemberEvidence,
-    Place,
     Survey,
-    Unknown,
 )
 from requorum.verdict.model import Finding
 
@@ -19,16 +15,16 @@ _DIGITS = re.compile("[0-9]{1,9}")
 
 def program_of(member: MemberEvidence, survey: Survey) -> str:
     """The version of etcd that would start on a member's disk; empty where nothing tells."""
-    if not isinstance(member.deployment, Unknown) and member.deployment.version:
-        return member.deployment.version
-    return member.tools.version if isinstance(member.tools, Binaries) else survey.etcd_version
+    if member.known_deployment and member.known_deployment.version:
+        return member.known_deployment.version
+    return member.binaries.version if member.binaries else survey.etcd_version
 
 
 def data_minor(members: Sequence[MemberEvidence]) -> str:
     """The minor version that the members had agreed on, the highest that any db has: it goes up only; empty where they had
     not yet. 3.0 is what etcd writes until then (MinClusterVersion), for some seconds after the first start, and no version
     that anybody runs."""
-    versions = [minor_of(member.db.cluster_version) for member in members if isinstance(member.db, DbEvidence)]
+    versions = [minor_of(member.readable_db.cluster_version) for member in members if member.readable_db]
     return max(
         (version for version in versions if version != "3.0" and _number(version)),
         key=lambda version: _number(version) or (0, 0),
@@ -57,7 +53,7 @@ def upgrades(survey: Survey, members: Sequence[MemberEvidence]) -> list[Finding]
     findings = []
     for member in members:
         version = program_of(member, survey)
-        if _steps(data, version) == 1 and not isinstance(member.deployment, Unknown):
+        if _steps(data, version) == 1 and member.known_deployment:
             text = (
                 f"etcd {version} would start on data of {data}: that is etcd's own upgrade, and once all members have made "
                 f"it, {data} cannot open the data any more"
@@ -79,15 +75,13 @@ def refusal(survey: Survey, members: Sequence[MemberEvidence], *, as_is: bool) -
     or over two versions at once.
     """
     data = data_minor(members)
-    able = [member for member in members if isinstance(member.place, Place) and not member.place.obstacle]
+    able = [member for member in members if member.layout and not member.layout.obstacle]
     midway = any(minor_of(program_of(member, survey)) == data for member in able)
     allowed = (0, 1) if as_is or midway else (0,)
     wrong = [member for member in members if _steps(data, program_of(member, survey)) not in allowed]
     if not wrong:
         return "", ""
-    written = [
-        f"{member.name} ({member.db.cluster_version})" for member in members if isinstance(member.db, DbEvidence)
-    ]
+    written = [f"{member.name} ({member.readable_db.cluster_version})" for member in members if member.readable_db]
     programs = ", ".join(f"{member.name} {program_of(member, survey)}" for member in members)
     text = (
         f"the data is of etcd {data} ({', '.join(written)}), but the programs at hand are of another minor version "
@@ -99,7 +93,7 @@ def refusal(survey: Survey, members: Sequence[MemberEvidence], *, as_is: bool) -
 def _bring(data: str, members: Sequence[MemberEvidence]) -> str:
     """What to put where, so that members run with programs of a version."""
     own = {
-        member.name: "" if isinstance(member.deployment, Unknown) else member.deployment.upgrade(data, member.host)
+        member.name: "" if member.known_deployment is None else member.known_deployment.upgrade(data, member.host)
         for member in members
     }
     words = []

@@ -6,14 +6,10 @@ from collections import Counter
 from collections.abc import Collection, Iterable, Sequence
 
 from requorum.evidence.model import (
-    DbEvidence,
-    LiveEvidence,
     LogEvidence,
-    MemberConfig,
     MemberEvidence,
     Peer,
     Survey,
-    Tail,
 )
 from requorum.evidence.timelines import highest_revision
 from requorum.verdict.codes import Reason
@@ -24,14 +20,14 @@ Ambiguity = Reason[Clusters]
 
 
 def cluster_of(member: MemberEvidence) -> int:
-    return member.log.cluster_id if isinstance(member.log, LogEvidence) else 0
+    return member.wal.cluster_id if member.wal else 0
 
 
 def chosen_cluster(
     survey: Survey, members: Sequence[MemberEvidence], findings: list[Finding]
 ) -> tuple[int, Ambiguity | None, tuple[int, ...]]:
     """The id of the cluster that these disks are about; why it cannot be told when it cannot, and then the other ids."""
-    logs = {member.name: member.log for member in members if isinstance(member.log, LogEvidence)}
+    logs = {member.name: member.wal for member in members if member.wal}
     # Copies of one disk, and restores without flags, share one member id: they are one disk more, however many there are.
     groups = Counter(cluster for cluster, _ in {(log.cluster_id, log.member_id) for log in logs.values()} if cluster)
     if not groups:
@@ -88,11 +84,7 @@ def _never_ran(cluster: int, logs: Iterable[LogEvidence]) -> bool:
 def _holds_more(survey: Survey, members: Sequence[MemberEvidence], chosen: int) -> MemberEvidence | None:
     """The disk of another cluster of these members that may hold more than all of the chosen one's, if there is one. What serves
     was chosen before: where it came from a restore, somebody wanted that."""
-    served = any(
-        isinstance(member.live, LiveEvidence) and member.live.leader
-        for member in members
-        if cluster_of(member) == chosen
-    )
+    served = any(member.status and member.status.leader for member in members if cluster_of(member) == chosen)
     if served:
         return None
     own = {member.name for member in members if cluster_of(member) == chosen}
@@ -121,40 +113,40 @@ def of_these(member: MemberEvidence, members: Sequence[MemberEvidence], chosen: 
 
 def _names_others(member: MemberEvidence, ids: Collection[int]) -> bool:
     """Whether a db without a log names members, and none of them is one of these."""
-    named = {peer.id for peer in member.db.peers} if isinstance(member.db, DbEvidence) and member.db.sound else set()
+    named = {peer.id for peer in member.readable_db.peers} if member.readable_db and member.readable_db.sound else set()
     return bool(named and ids) and not named & set(ids)
 
 
 def _recorded(member: MemberEvidence) -> tuple[Peer, ...]:
     """The members that a disk names."""
-    named = member.log.peers if isinstance(member.log, LogEvidence) else ()
-    return (*named, *(member.db.peers if isinstance(member.db, DbEvidence) else ()))
+    named = member.wal.peers if member.wal else ()
+    return (*named, *(member.readable_db.peers if member.readable_db else ()))
 
 
 def _restored(member: MemberEvidence) -> bool:
     """Whether a disk was restored from a snapshot: it lies where these members' do, whatever URLs it was given or not."""
-    return isinstance(member.log, LogEvidence) and bool(member.log.restored_at)
+    return member.wal is not None and bool(member.wal.restored_at)
 
 
 def _peer_urls(member: MemberEvidence, cluster: int) -> set[str]:
     """The peer URLs of a cluster, by a member's configuration, and by its db where its disk is of that cluster."""
-    urls = set(member.config.peer_urls) if isinstance(member.config, MemberConfig) else set()
-    if cluster_of(member) == cluster and isinstance(member.db, DbEvidence):
-        urls |= {url for peer in member.db.peers for url in peer.peer_urls}
+    urls = set(member.known_config.peer_urls) if member.known_config else set()
+    if cluster_of(member) == cluster and member.readable_db:
+        urls |= {url for peer in member.readable_db.peers for url in peer.peer_urls}
     return urls
 
 
 def _sure(member: MemberEvidence) -> int:
     """The revision that a member's disk comes to by its db, and by its log where nothing is in doubt."""
-    if not isinstance(member.db, DbEvidence) or not member.db.sound:
+    if member.readable_db is None or not member.readable_db.sound:
         return 0
-    sure = isinstance(member.tail, Tail) and not member.tail.doubts
-    return max(member.db.revision, member.tail.revision if isinstance(member.tail, Tail) and sure else 0)
+    sure = member.replay is not None and not member.replay.doubts
+    return max(member.readable_db.revision, member.replay.revision if member.replay and sure else 0)
 
 
 def _configured(member: MemberEvidence) -> int:
-    if isinstance(member.config, MemberConfig) and member.config.initial_cluster:
-        return len(member.config.initial_cluster.split(","))
+    if member.known_config and member.known_config.initial_cluster:
+        return len(member.known_config.initial_cluster.split(","))
     return 1
 
 

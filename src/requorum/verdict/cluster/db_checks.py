@@ -13,10 +13,8 @@ from requorum.evidence.model import (
     MOST_COMPACTIONS,
     Comparison,
     DbEvidence,
-    Footing,
     LogEvidence,
     MemberEvidence,
-    Tail,
     Unknown,
 )
 from requorum.evidence.timelines import founded, restored_with
@@ -85,10 +83,10 @@ def check(
     unfit: dict[str, str] = {}
     altered: dict[str, str] = {}
     for member in members:
-        db = member.db
+        db = member.readable_db
         if not isinstance(db, DbEvidence):
             continue
-        footing = db.footing if isinstance(db.footing, Footing) else None
+        footing = db.alignment if db.alignment else None
         if footing is not None and footing.kind == "refuted":
             refuted[member.name] = f"this log did not make it ({footing.why})"
         elif footing is not None and footing.kind == "altered":
@@ -122,9 +120,7 @@ def check(
         if why:
             unfit.setdefault(member.name, why)
     sound = [
-        member
-        for member in members
-        if isinstance(member.db, DbEvidence) and member.db.sound and member.name not in refuted
+        member for member in members if member.readable_db and member.readable_db.sound and member.name not in refuted
     ]
     for name, why in (*_outvoted(sound), *_compacted_otherwise(sound)):
         unfit.setdefault(name, why)
@@ -136,10 +132,10 @@ def check(
             member.name
             for member in members
             if member.name in refuted
-            and isinstance(member.db, DbEvidence)
+            and member.readable_db
             and _elsewhere(
                 member.name,
-                member.db,
+                member.readable_db,
                 compared,
                 {*removed, *(other.name for other in members)} - {*refuted, *altered},
             )
@@ -159,7 +155,7 @@ def _threw_others_out(member: MemberEvidence, members: Sequence[MemberEvidence])
     """Whether a db says that members were removed that vote by the others' highest log, and the log beside it does not come so
     far: a db lags behind what was acknowledged."""
     db, log = member.db, member.log
-    others = [other.log for other in members if other is not member and isinstance(other.log, LogEvidence)]
+    others = [other.wal for other in members if other is not member and other.wal]
     highest = max((other for other in others if other.voter_sets), key=lambda other: other.last, default=None)
     if highest is None or not isinstance(db, DbEvidence) or not set(highest.voter_sets[-1].voters) & set(db.removed):
         return False
@@ -175,7 +171,7 @@ def _joined(member: MemberEvidence, members: Sequence[MemberEvidence], why: str)
         return bool(restored_beside(log, others)) and log.last_index > (log.restored_at or 0)
     if not isinstance(db, DbEvidence) or not db.sound:
         return False
-    refuted = isinstance(db.footing, Footing) and db.footing.kind == "refuted"
+    refuted = db.alignment is not None and db.alignment.kind == "refuted"
     restored = refuted or bool(_restored_beside(member, members))
     return bool(why) and restored and db.consistent_index > founded(members)
 
@@ -185,8 +181,8 @@ def _restored_alone(member: MemberEvidence, others: Sequence[MemberEvidence], co
     there with other records. Where a backup was restored on one member, and the others were started empty, it is on that one."""
     saved = restored_with(member, founded(others))
     reached = max(map(_at_most, others), default=0)
-    empty = all(other.db.revision < 2 for other in others if isinstance(other.db, DbEvidence))
-    if reached and empty and not isinstance(member.log, LogEvidence) and _at_most(member) > 1:
+    empty = all(other.readable_db.revision < 2 for other in others if other.readable_db)
+    if reached and empty and member.wal is None and _at_most(member) > 1:
         return f"it comes to revision {_at_most(member)}, its log is gone, and the dbs of the others hold nothing yet"
     if not saved or not reached or not _restored_beside(member, others):
         return ""
@@ -214,9 +210,9 @@ def _restored_alone(member: MemberEvidence, others: Sequence[MemberEvidence], co
 
 def _at_most(member: MemberEvidence) -> int:
     """The revision that a member's disk comes to at most, as far as it was written; 0 where its db tells none."""
-    if not isinstance(member.db, DbEvidence) or not member.db.sound:
+    if member.readable_db is None or not member.readable_db.sound:
         return 0
-    return max(member.db.revision, member.tail.revision if isinstance(member.tail, Tail) else 0) - member.db.bumped
+    return max(member.readable_db.revision, member.replay.revision if member.replay else 0) - member.readable_db.bumped
 
 
 def _elsewhere(name: str, db: DbEvidence, compared: Sequence[Comparison], others: Collection[str]) -> bool:
@@ -255,39 +251,39 @@ def _restored_beside(member: MemberEvidence, members: Sequence[MemberEvidence]) 
 
 def _beyond_all(member: MemberEvidence, members: Sequence[MemberEvidence]) -> str:
     """An index that no log reaches, of a db that holds no more than others: nothing corroborates it."""
-    assert isinstance(member.db, DbEvidence)
-    logs = [other.log for other in members if isinstance(other.log, LogEvidence)]
+    assert member.readable_db
+    logs = [other.wal for other in members if other.wal]
     ends = [max([log.last_index, log.commit, *(run.last for run in log.unreadable)]) for log in logs]
-    if not ends or member.db.consistent_index <= max(ends):
+    if not ends or member.readable_db.consistent_index <= max(ends):
         return ""
     others = [
-        other.db.revision
+        other.readable_db.revision
         for other in members
-        if isinstance(other.db, DbEvidence) and other is not member and other.db.consistent_index <= max(ends)
+        if other.readable_db and other is not member and other.readable_db.consistent_index <= max(ends)
     ]
     others += [
-        other.tail.revision
+        other.replay.revision
         for other in members
-        if isinstance(other.tail, Tail) and other is not member and other.tail.to_index <= max(ends)
+        if other.replay and other is not member and other.replay.to_index <= max(ends)
     ]
-    if not others or member.db.revision > max(others):
+    if not others or member.readable_db.revision > max(others):
         return ""
     return (
-        f"its index {member.db.consistent_index} lies beyond every log (they end at {max(ends)}), and its revision "
-        f"{member.db.revision} does not"
+        f"its index {member.readable_db.consistent_index} lies beyond every log (they end at {max(ends)}), and its revision "
+        f"{member.readable_db.revision} does not"
     )
 
 
 def _compacted(member: MemberEvidence, members: Sequence[MemberEvidence]) -> str:
     """A compaction that its records do not bear out: etcd would open the store at that revision."""
-    assert isinstance(member.db, DbEvidence)
-    db = member.db
+    assert member.readable_db
+    db = member.readable_db
     if db.revision == db.last_revision or (db.last_revision < 2 and db.revision < 2):
         return ""
-    if any(isinstance(other.log, LogEvidence) and db.revision in other.log.compactions for other in members):
+    if any(other.wal and db.revision in other.wal.compactions for other in members):
         return ""
     if any(
-        isinstance(other.db, DbEvidence) and other is not member and other.db.compact_revision == db.compact_revision
+        other.readable_db and other is not member and other.readable_db.compact_revision == db.compact_revision
         for other in members
     ):
         return ""
@@ -297,25 +293,25 @@ def _compacted(member: MemberEvidence, members: Sequence[MemberEvidence]) -> str
 def _names_others(member: MemberEvidence, db: DbEvidence) -> str:
     """That none of the members in a db is one of the log beside it. Every restore of three members ends at entry 3, so the index
     does not tell two restores apart; and etcd 3.6 and later die where the log changes a member that the db does not have."""
-    if not isinstance(member.log, LogEvidence):
+    if member.wal is None:
         return ""
-    known = {number for voter_set in member.log.voter_sets for number in (*voter_set.voters, *voter_set.learners)}
-    known |= set(member.log.founders)
+    known = {number for voter_set in member.wal.voter_sets for number in (*voter_set.voters, *voter_set.learners)}
+    known |= set(member.wal.founders)
     named = {peer.id for peer in db.peers}
     return "it names other members than the log" if known and named and not known & named else ""
 
 
 def _term(member: MemberEvidence) -> str:
     """A term that the log's entry at its index does not have: etcd would not save its index any more."""
-    assert isinstance(member.db, DbEvidence)
-    if not member.db.term or not isinstance(member.log, LogEvidence):
+    assert member.readable_db
+    if not member.readable_db.term or member.wal is None:
         return ""
-    index = member.db.consistent_index
-    term = next((run.term for run in member.log.runs if run.first <= index <= run.last), 0)
-    if term and term != member.db.term:
-        return f"it says that entry {index} is of term {member.db.term}, the log says {term}"
-    if not term and member.db.term > member.log.last_term > 0:
-        return f"it is of term {member.db.term}, the log ends in term {member.log.last_term}"
+    index = member.readable_db.consistent_index
+    term = next((run.term for run in member.wal.runs if run.first <= index <= run.last), 0)
+    if term and term != member.readable_db.term:
+        return f"it says that entry {index} is of term {member.readable_db.term}, the log says {term}"
+    if not term and member.readable_db.term > member.wal.last_term > 0:
+        return f"it is of term {member.readable_db.term}, the log ends in term {member.wal.last_term}"
     return ""
 
 
@@ -336,8 +332,8 @@ def _storage(db: DbEvidence) -> str:
 def _compacted_otherwise(members: Sequence[MemberEvidence]) -> list[tuple[str, str]]:
     """Dbs that say they were compacted at a revision that no other db and no log names, while two others agree on one, and no
     entry in between can have made the difference. etcd would go on compacting at that revision."""
-    dbs = {member.name: member.db for member in members if isinstance(member.db, DbEvidence)}
-    logs = [member.log for member in members if isinstance(member.log, LogEvidence)]
+    dbs = {member.name: member.readable_db for member in members if member.readable_db}
+    logs = [member.wal for member in members if member.wal]
     told = {revision for log in logs for revision in log.compactions}
     votes = Counter(db.compact_revision for db in dbs.values())
     out = []
@@ -384,7 +380,7 @@ etcd 3.4 keeps no configuration in its db, and in an upgrade it runs beside 3.5.
 
 def _outvoted(members: Sequence[MemberEvidence]) -> list[tuple[str, str]]:
     """Dbs that say something else of the cluster than a majority of at least three."""
-    dbs = {member.name: member.db for member in members if isinstance(member.db, DbEvidence)}
+    dbs = {member.name: member.readable_db for member in members if member.readable_db}
     if len(dbs) < 3 or _changed_between(members):
         return []
     apart = {member.name for member in members if _knows_more_members(member, members)}
@@ -404,19 +400,17 @@ def _outvoted(members: Sequence[MemberEvidence]) -> list[tuple[str, str]]:
 def _knows_more_members(member: MemberEvidence, members: Sequence[MemberEvidence]) -> bool:
     """Whether a db is ahead of every log, and names all members that they do, and more: that somebody joined is told by entries
     which are gone, with disks that were emptied or went back in time."""
-    logs = [other.log for other in members if isinstance(other.log, LogEvidence) and other.log.voter_sets]
-    if not isinstance(member.db, DbEvidence) or not logs:
+    logs = [other.wal for other in members if other.wal and other.wal.voter_sets]
+    if member.readable_db is None or not logs:
         return False
     highest = max(logs, key=lambda log: log.last)
-    named = {peer.id for peer in member.db.peers}
+    named = {peer.id for peer in member.readable_db.peers}
     known = {*highest.voter_sets[-1].voters, *highest.voter_sets[-1].learners}
-    return member.db.consistent_index > max(log.last_index for log in logs) and named > known
+    return member.readable_db.consistent_index > max(log.last_index for log in logs) and named > known
 
 
 def _changed_between(members: Sequence[MemberEvidence]) -> bool:
     """Whether an entry between the members' indexes may have changed what they have in common."""
-    indexes = [member.db.consistent_index for member in members if isinstance(member.db, DbEvidence)]
-    changes = [
-        index for member in members if isinstance(member.log, LogEvidence) for index in member.log.shared_changes
-    ]
+    indexes = [member.readable_db.consistent_index for member in members if member.readable_db]
+    changes = [index for member in members if member.wal for index in member.wal.shared_changes]
     return any(min(indexes) < index <= max(indexes) for index in changes)

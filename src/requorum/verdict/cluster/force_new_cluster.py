@@ -7,7 +7,7 @@ those others may have acknowledged it. Its own history is then proven by itself 
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 
-from requorum.evidence.model import LiveEvidence, LogEvidence, MemberEvidence
+from requorum.evidence.model import LogEvidence, MemberEvidence
 from requorum.verdict.cluster.db_checks import restored_beside
 from requorum.verdict.cluster.view import Electorate
 from requorum.verdict.cluster.wal_checks import enough, majority, read_to_end
@@ -93,7 +93,7 @@ def tell_all(members: Iterable[MemberEvidence], voters: Sequence[int], founders:
 
 def founders_of(members: Iterable[MemberEvidence]) -> set[int]:
     """The members that the logs name as their cluster's first."""
-    return {number for member in members if isinstance(member.log, LogEvidence) for number in member.log.founders}
+    return {number for member in members if member.wal for number in member.wal.founders}
 
 
 def _goes_on(member: MemberEvidence, found: Parting, head: MemberEvidence) -> bool:
@@ -117,20 +117,20 @@ def unproven(cluster: Electorate, members: Sequence[MemberEvidence]) -> Doubt | 
     ours = [
         member
         for member in members
-        if isinstance(member.log, LogEvidence) and member.log.cluster_id == cluster.cluster_id and member is not head
+        if member.wal and member.wal.cluster_id == cluster.cluster_id and member is not head
     ]
     found = parting(head, ours) if head is not None else None
     if found is None or head is None:
         return None
-    committed = max(found.index - 1, *(member.log.commit for member in ours if isinstance(member.log, LogEvidence)), 0)
+    committed = max(found.index - 1, *(member.wal.commit for member in ours if member.wal), 0)
     short = sorted(
         member.name
         for member in ours
-        if isinstance(member.log, LogEvidence)
-        and member.log.member_id in found.before
-        and member.log.end_is_read
-        and member.log.last_index < committed
-        and not forced(member.log)[0]
+        if member.wal
+        and member.wal.member_id in found.before
+        and member.wal.end_is_read
+        and member.wal.last_index < committed
+        and not forced(member.wal)[0]
     )
     if len(found.before) - len(short) < majority(len(found.before)):
         return Reason(
@@ -140,7 +140,7 @@ def unproven(cluster: Electorate, members: Sequence[MemberEvidence]) -> Doubt | 
         )
     read = tell_all(ours, found.before, founders_of(members))
     more = [member for member in ours if found.index and _goes_on(member, found, head)]
-    without = read - {member.log.member_id for member in more if isinstance(member.log, LogEvidence)}
+    without = read - {member.wal.member_id for member in more if member.wal}
     if more and len(found.before) - len(without) >= majority(len(found.before)):
         return Reason(
             "forced-member",
@@ -162,11 +162,9 @@ def serves_alone(stopped: Sequence[MemberEvidence], led: Sequence[MemberEvidence
     not, or nobody's are."""
     for member in led:
         found = parting(member, stopped)
-        if found is None or not isinstance(member.live, LiveEvidence) or len(member.live.members) != 1:
+        if found is None or member.status is None or len(member.status.members) != 1:
             continue
-        others = [
-            other for other in stopped if not isinstance(other.log, LogEvidence) or other.log.member_id in found.before
-        ]
+        others = [other for other in stopped if other.wal is None or other.wal.member_id in found.before]
         if others:
             return (
                 f"{member.name} serves as a cluster of 1: it {found.how}; {' and '.join(other.name for other in others)} may "

@@ -8,7 +8,7 @@ from collections import Counter, defaultdict
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 
-from requorum.evidence.model import DbEvidence, LogEvidence, MemberConfig, MemberEvidence, Peer, Survey
+from requorum.evidence.model import MemberEvidence, Peer, Survey
 from requorum.verdict.model import Finding
 
 
@@ -28,12 +28,12 @@ class Identities:
 
 def member_id(member: MemberEvidence) -> int:
     """A member's id: from its log; else from the db, by its own peer URL or name; 0 when nothing tells."""
-    if isinstance(member.log, LogEvidence) and member.log.member_id:
-        return member.log.member_id
-    if isinstance(member.db, DbEvidence):
-        urls = set(member.config.peer_urls) if isinstance(member.config, MemberConfig) else set()
-        for peer in member.db.peers:
-            if urls & set(peer.peer_urls) or (isinstance(member.config, MemberConfig) and peer.name == member.name):
+    if member.wal and member.wal.member_id:
+        return member.wal.member_id
+    if member.readable_db:
+        urls = set(member.known_config.peer_urls) if member.known_config else set()
+        for peer in member.readable_db.peers:
+            if urls & set(peer.peer_urls) or (member.known_config and peer.name == member.name):
                 return peer.id
     return 0
 
@@ -48,12 +48,12 @@ def identities(survey: Survey) -> Identities:
     moved = {
         member.name: known[member_id(member)].peer_urls
         for member in left
-        if isinstance(member.config, MemberConfig)
+        if member.known_config
         and member.name not in copies
         and member_id(member) in known
         and known[member_id(member)].peer_urls
-        and member.config.peer_urls
-        and not {*member.config.peer_urls, *member.still_at} & set(known[member_id(member)].peer_urls)
+        and member.known_config.peer_urls
+        and not {*member.known_config.peer_urls, *member.still_at} & set(known[member_id(member)].peer_urls)
     }
     for name, urls in moved.items():
         text = f"the cluster knows it at {', '.join(urls)}, its configuration says another peer URL"
@@ -65,11 +65,11 @@ def recorded(members: Iterable[MemberEvidence]) -> dict[int, Peer]:
     """Every member that logs and dbs name, as most of them have it; what a living member answers goes before."""
     told: dict[int, Counter[Peer]] = defaultdict(Counter)
     for member in members:
-        if isinstance(member.log, LogEvidence):
-            for peer in member.log.peers:
+        if member.wal:
+            for peer in member.wal.peers:
                 told[peer.id][_plain(peer)] += 1
-        if isinstance(member.db, DbEvidence) and not member.db.faults:
-            for peer in member.db.peers:
+        if member.readable_db and not member.readable_db.faults:
+            for peer in member.readable_db.peers:
                 told[peer.id][_plain(peer)] += 1
     return {number: votes.most_common(1)[0][0] for number, votes in told.items()}
 
@@ -98,11 +98,11 @@ def _twice(members: Sequence[MemberEvidence], findings: list[Finding]) -> dict[s
 
 def _at_home(member: MemberEvidence, known: dict[int, Peer]) -> bool:
     """Whether a member is configured with a peer URL that the cluster knows for the id on its disk."""
-    own = known.get(member.log.member_id) if isinstance(member.log, LogEvidence) else None
+    own = known.get(member.wal.member_id) if member.wal else None
     return (
-        isinstance(member.config, MemberConfig)
+        member.known_config is not None
         and own is not None
-        and bool({*member.config.peer_urls} & {*own.peer_urls})
+        and bool({*member.known_config.peer_urls} & {*own.peer_urls})
     )
 
 
@@ -113,14 +113,9 @@ def _copies(
     the id is, the one with the highest log does."""
     holders: dict[tuple[int, int], list[MemberEvidence]] = defaultdict(list)
     for member in members:
-        if isinstance(member.log, LogEvidence) and member.log.member_id:
-            holders[member.log.cluster_id, member.log.member_id].append(member)
-    homes = {
-        url: member.name
-        for member in members
-        if isinstance(member.config, MemberConfig)
-        for url in member.config.peer_urls
-    }
+        if member.wal and member.wal.member_id:
+            holders[member.wal.cluster_id, member.wal.member_id].append(member)
+    homes = {url: member.name for member in members if member.known_config for url in member.known_config.peer_urls}
     out: dict[str, str] = {}
     spare: set[str] = set()
     for (_, number), group in holders.items():
@@ -128,13 +123,13 @@ def _copies(
         home = next((homes[url] for url in urls if url in homes), "")
         names = ", ".join(member.name for member in group)
         for member in group:
-            if isinstance(member.config, MemberConfig) and home and member.name != home:
+            if member.known_config and home and member.name != home:
                 out[member.name] = f"its disk is {home}'s (member id {number:x}): copied, or cloned"
                 spare.add(member.name)
             elif len(group) > 1 and member.name != home:
                 out[member.name] = f"{names} have the disk of one member (id {number:x})"
         if not home:
-            speaks = max(group, key=lambda member: member.log.last if isinstance(member.log, LogEvidence) else (0, 0))
+            speaks = max(group, key=lambda member: member.wal.last if member.wal else (0, 0))
             spare |= {member.name for member in group if member is not speaks}
         elif any(member.name == home for member in group):
             spare |= {member.name for member in group if member.name != home}

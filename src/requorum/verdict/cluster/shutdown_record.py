@@ -7,9 +7,7 @@ from requorum.abridge import abridged
 from requorum.evidence.model import (
     SHORT,
     STARTUP,
-    Checked,
     DbEvidence,
-    Footing,
     LiveEvidence,
     LogEvidence,
     MemberConfig,
@@ -42,10 +40,10 @@ def in_force(members: Sequence[MemberEvidence]) -> PowerOff | None:
 
 def _is_about(certificate: PowerOff, member: MemberEvidence) -> bool:
     """By the cluster id on its disk; or by its address, for the disk may be what was swapped."""
-    if isinstance(member.log, LogEvidence) and member.log.cluster_id == certificate.cluster_id:
+    if member.wal and member.wal.cluster_id == certificate.cluster_id:
         return True
     disk = certificate.disk(member.name)
-    return disk is not None and isinstance(member.config, MemberConfig) and disk.peer_urls == member.config.peer_urls
+    return disk is not None and member.known_config is not None and disk.peer_urls == member.known_config.peer_urls
 
 
 def ignored(survey: Survey) -> Survey:
@@ -61,9 +59,7 @@ def vouched(survey: Survey) -> Survey:
     if not certificate or not all(unchanged(one, certificate) for one in survey.members):
         return survey
     members = (
-        replace(one, log=replace(one.log, end="clean"))
-        if isinstance(one.log, LogEvidence) and one.log.end == SHORT
-        else one
+        replace(one, log=replace(one.wal, end="clean")) if one.wal and one.wal.end == SHORT else one
         for one in survey.members
     )
     return replace(survey, members=tuple(members))
@@ -83,7 +79,7 @@ def disk_of(member: MemberEvidence) -> Disk | None:
         index=log.last_index,
         commit=log.commit,
         revision=db.revision,
-        db_hash=db.checked.hash if isinstance(db.checked, Checked) else "",
+        db_hash=db.status.hash if db.status else "",
         clock=member.clock,
         damaged=bool(_damage(log, db)),
     )
@@ -123,7 +119,7 @@ def _damage(log: LogEvidence, db: DbEvidence) -> str:
     # At each start etcd cuts its log behind the last record, and then reserves the room again (fileutil.ZeroToEnd).
     if log.refusals or not (log.end_is_read or log.end == SHORT):
         return ": ".join(["its log is damaged", *log.refusals[:1]])
-    if isinstance(db.footing, Footing) and db.footing.kind in ("altered", "refuted"):
+    if db.alignment and db.alignment.kind in ("altered", "refuted"):
         return "its db holds what its log did not write"
     return ""
 
@@ -135,7 +131,7 @@ def mixed_up(survey: Survey) -> str:
     has = {
         one.name: owner
         for one in survey.members
-        if isinstance(one.log, LogEvidence) and (owner := owners.get(one.log.member_id, one.name)) != one.name
+        if one.wal and (owner := owners.get(one.wal.member_id, one.name)) != one.name
     }
     if not has or sorted(has) != sorted(has.values()):
         return ""
@@ -167,7 +163,7 @@ def findings(survey: Survey) -> Iterator[Finding]:
         for member in survey.members:
             if why := contradiction(member, certificate):
                 text = f"not as the shutdown of {when(certificate)} left it: {why}"
-                if isinstance(member.live, LiveEvidence):
+                if member.status:
                     text += "; if that was done on purpose, requorum startup --force accepts it"
                 yield Finding(code="shutdown-mismatch", level="danger", subject=member.name, text=text)
         if text := mixed_up(survey):
@@ -177,7 +173,7 @@ def findings(survey: Survey) -> Iterator[Finding]:
                 "a log file is cut, yet every disk holds just what the shutdown certified: try requorum startup first"
             )
             yield Finding(code="shutdown-covers-truncation", level="warning", subject="cluster", text=text)
-        if certificate.snapshots and not any(isinstance(member.live, LiveEvidence) for member in survey.members):
+        if certificate.snapshots and not any(member.status for member in survey.members):
             text = f"{certificate.by} shut it down on {when(certificate)}; a snapshot from before: {certificate.snapshots[0]}"
             yield Finding(code="shutdown-snapshot", level="info", subject="cluster", text=text)
 

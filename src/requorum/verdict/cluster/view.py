@@ -11,9 +11,7 @@ from dataclasses import dataclass, replace
 from requorum.evidence.majority import held_alone, outvoted
 from requorum.evidence.model import (
     Comparison,
-    DbEvidence,
     LogEvidence,
-    MemberConfig,
     MemberEvidence,
     Survey,
     VoterSet,
@@ -61,6 +59,11 @@ class Electorate:
     who: Identities
     claims: Claims
     seen: Witnesses
+
+    @property
+    def head_wal(self) -> LogEvidence | None:
+        """The most up-to-date WAL of this timeline, or None if no WAL is left."""
+        return self.head.wal if self.head else None
 
     @property
     def removed(self) -> tuple[MemberEvidence, ...]:
@@ -170,12 +173,12 @@ def _gone_over(survey: Survey, own: Sequence[MemberEvidence], voters: Collection
     clusters = {cluster_of(member) for member in own}
     out, nameless = {}, []
     for member in survey.members:
-        if not isinstance(member.log, LogEvidence) or cluster_of(member) in clusters:
+        if member.wal is None or cluster_of(member) in clusters:
             continue
-        if not isinstance(member.config, MemberConfig):
+        if member.known_config is None:
             nameless.append(member.name)
             continue
-        urls = {*member.config.peer_urls, *member.still_at}
+        urls = {*member.known_config.peer_urls, *member.still_at}
         out.update({number: member.name for number, peer in known.items() if urls & set(peer.peer_urls)})
     missing = sorted({*voters} - {member_id(member) for member in own} - {*out})
     return out | dict(zip(missing, nameless, strict=False))
@@ -192,7 +195,9 @@ def _among(compared: Sequence[Comparison], names: Collection[str]) -> list[Compa
 def _of_their_logs(members: Sequence[MemberEvidence]) -> list[MemberEvidence]:
     """The members whose dbs are known to be what the logs wrote, record by record: asked where they differ from others."""
     return [
-        member for member in members if isinstance(member.db, DbEvidence) and member.db.sound and member.db.of_its_log
+        member
+        for member in members
+        if member.readable_db and member.readable_db.sound and member.readable_db.of_its_log
     ]
 
 
@@ -210,7 +215,7 @@ def _set_back(alone: Sequence[str]) -> Doubt | None:
 def _apart(compared: Sequence[Comparison], out: Sequence[str], counted: Sequence[MemberEvidence]) -> Doubt | None:
     """The members whose dbs are of their logs, and came to something else all the same (etcd#13766, etcd#17780): a db that was
     damaged is not."""
-    own = {member.name for member in counted if isinstance(member.db, DbEvidence) and member.db.of_its_log}
+    own = {member.name for member in counted if member.readable_db and member.readable_db.of_its_log}
     for comparison in compared:
         values = {stand.member: stand.value for stand in comparison.stands}
         if len(set(values.values())) < 2:
@@ -235,15 +240,13 @@ def _unsurveyed(survey: Survey, counted: Sequence[MemberEvidence], sets: tuple[V
     if not sets:
         return ()
     seen = {member_id(member) for member in survey.members}
-    configs = [member.config for member in survey.members if isinstance(member.config, MemberConfig)]
+    configs = [member.known_config for member in survey.members if member.known_config]
     # Only where neither the disk nor a db tells: a founder may have moved, and another member have its old URL.
     founders = {
-        member.config.founder_id
-        for member in survey.members
-        if isinstance(member.config, MemberConfig) and not member_id(member)
+        member.known_config.founder_id for member in survey.members if member.known_config and not member_id(member)
     }
-    told = [peer for member in counted if isinstance(member.log, LogEvidence) for peer in member.log.peers]
-    told += [peer for member in counted if isinstance(member.db, DbEvidence) for peer in member.db.peers]
+    told = [peer for member in counted if member.wal for peer in member.wal.peers]
+    told += [peer for member in counted if member.readable_db for peer in member.readable_db.peers]
     peers = {peer.id: peer for peer in sorted(told, key=lambda peer: bool(peer.name))}
     hosts = {member.name for member in survey.members}
     urls = {url for config in configs for url in config.peer_urls}

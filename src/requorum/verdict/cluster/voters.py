@@ -3,7 +3,7 @@
 import itertools
 from collections.abc import Sequence
 
-from requorum.evidence.model import DbEvidence, LiveEvidence, LogEvidence, MemberEvidence, VoterSet
+from requorum.evidence.model import DbEvidence, LogEvidence, MemberEvidence, VoterSet
 from requorum.evidence.timelines import known_commit
 from requorum.verdict.cluster.identity import member_id
 from requorum.verdict.cluster.wal_checks import Witnesses
@@ -35,7 +35,7 @@ def voter_sets(
         told = [log for log in going_on if log is not highest]
         in_force = [*_earlier(told, in_force), *in_force]
     else:
-        peers = next((member.db.peers for member in counted if isinstance(member.db, DbEvidence)), ())
+        peers = next((member.readable_db.peers for member in counted if member.readable_db), ())
         voters = tuple(sorted(peer.id for peer in peers if not peer.learner))
         in_force = [VoterSet(index=0, voters=voters, learners=())] if voters else []
     known = {
@@ -62,18 +62,19 @@ def _left_by_their_dbs(counted: Sequence[MemberEvidence]) -> set[str]:
     return {
         member.name
         for member in counted
-        if isinstance(member.log, LogEvidence)
-        and isinstance(member.db, DbEvidence)
-        and member.db.sound
-        and member.db.consistent_index > max([member.log.last_index, *(run.last for run in member.log.unreadable)])
+        if member.wal
+        and member.readable_db
+        and member.readable_db.sound
+        and member.readable_db.consistent_index
+        > max([member.wal.last_index, *(run.last for run in member.wal.unreadable)])
     }
 
 
 def _ever_removed(own: int, counted: Sequence[MemberEvidence]) -> bool:
     """Whether a db or a log tells that a member was one once. Else the others know nothing of it: they were made anew, or went
     back in time, since it joined; or its own log has lost the entry that tells."""
-    removed = {gone for other in counted if isinstance(other.db, DbEvidence) for gone in other.db.removed}
-    logs = [other.log for other in counted if isinstance(other.log, LogEvidence)]
+    removed = {gone for other in counted if other.readable_db for gone in other.readable_db.removed}
+    logs = [other.wal for other in counted if other.wal]
     return own in removed or any(own in (*one.voters, *one.learners) for log in logs for one in log.voter_sets)
 
 
@@ -129,10 +130,10 @@ def not_over(sets: Sequence[VoterSet], counted: Sequence[MemberEvidence]) -> Seq
 def _living(counted: Sequence[MemberEvidence]) -> VoterSet | None:
     """Who votes as a living member with a leader says; None where none answers with its members."""
     for member in counted:
-        if isinstance(member.live, LiveEvidence) and member.live.leader and member.live.members:
+        if member.status and member.status.leader and member.status.members:
             return VoterSet(
-                index=member.live.raft_index,
-                voters=tuple(sorted(peer.id for peer in member.live.members if not peer.learner)),
-                learners=tuple(sorted(peer.id for peer in member.live.members if peer.learner)),
+                index=member.status.raft_index,
+                voters=tuple(sorted(peer.id for peer in member.status.members if not peer.learner)),
+                learners=tuple(sorted(peer.id for peer in member.status.members if peer.learner)),
             )
     return None

@@ -10,15 +10,10 @@ import itertools
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass
 
-from requorum.evidence.leftovers import Around
 from requorum.evidence.model import (
-    DbEvidence,
     Footing,
-    LiveEvidence,
     LogEvidence,
-    MemberConfig,
     MemberEvidence,
-    ProcessEvidence,
     VoterSet,
 )
 from requorum.evidence.timelines import known_commit
@@ -70,9 +65,9 @@ def read_to_end(member: MemberEvidence) -> bool:
 
 def _index_known(member: MemberEvidence) -> int:
     """The entry up to which a member's db goes. An index that its own records refute is none."""
-    if not isinstance(member.db, DbEvidence):
+    if member.readable_db is None:
         return 0
-    return min(member.db.applied_index, member.db.consistent_index)
+    return min(member.readable_db.applied_index, member.readable_db.consistent_index)
 
 
 def witnesses(
@@ -87,8 +82,8 @@ def witnesses(
     findings: list[Finding] = []
     excluded: dict[str, Exclusion] = {}
     anew: set[str] = set()
-    logs = [member for member in counted if isinstance(member.log, LogEvidence)]
-    founders = {number for member in logs if isinstance(member.log, LogEvidence) for number in member.log.founders}
+    logs = [member for member in counted if member.wal]
+    founders = {number for member in logs if member.wal for number in member.wal.founders}
     for member in logs:
         why = _not_born_then(member, logs, founders) or _of_another_life(member, logs)
         if why:
@@ -100,9 +95,9 @@ def witnesses(
             )
         elif member.name in who.spare:
             why = Reason("copied-disk", who.copies.get(member.name, "another disk speaks for its member"))
-            if not isinstance(member.config, MemberConfig):
+            if member.known_config is None:
                 anew.add(member.name)  # nothing tells which of the two is its member's own
-        elif isinstance(member.config, MemberConfig) and getattr(member.config, "unsafe_no_fsync", False):
+        elif member.known_config and getattr(member.known_config, "unsafe_no_fsync", False):
             why = Reason(
                 "unsafe-no-fsync", "it runs with unsafe-no-fsync: what it acknowledged need not be on its disk"
             )
@@ -136,7 +131,7 @@ def _not_born_then(member: MemberEvidence, logs: Sequence[MemberEvidence], found
     """Why a log was begun after its member had been a member already; None when nothing shows that."""
     log = member.log
     assert isinstance(log, LogEvidence)
-    others = [other.log for other in logs if other is not member and isinstance(other.log, LogEvidence)]
+    others = [other.wal for other in logs if other is not member and other.wal]
     if log.blank and any(not other.blank and other.last_index > log.last_index for other in others):
         return Reason(
             "re-bootstrapped",
@@ -166,7 +161,7 @@ def _folder_further(member: MemberEvidence, reaching: int = 0) -> str:
     """The same of a folder beside a member's data dir, if its WAL has the entry ``reaching``."""
     log = member.log
     assert isinstance(log, LogEvidence)
-    for folder in member.around.folders if isinstance(member.around, Around) and not runs_now(member) else ():
+    for folder in member.leftovers.folders if member.leftovers and not runs_now(member) else ():
         same = (folder.cluster_id, folder.member_id) == (log.cluster_id, log.member_id)
         if same and folder.last_index > _end(member) and folder.last_index >= reaching:
             return folder.path
@@ -177,7 +172,7 @@ def _of_another_life(member: MemberEvidence, logs: Sequence[MemberEvidence]) -> 
     """Why a disk, or its db and its log, cannot be of the others' life: it, or one of the two, was put there."""
     if why := restored_beside(member.log, [other.log for other in logs if other is not member]):
         return Reason("restored", why)
-    footing = member.db.footing if isinstance(member.db, DbEvidence) and member.db.sound else None
+    footing = member.readable_db.footing if member.readable_db and member.readable_db.sound else None
     if isinstance(footing, Footing) and footing.kind == "refuted":
         return Reason("db-not-from-wal", f"the db beside it was not made by it ({footing.why})")
     return None
@@ -207,8 +202,8 @@ def _forgotten(
         member
         for member in logs
         if (member.name in witnessing or member.name in anew)
-        and isinstance(member.log, LogEvidence)
-        and (member.log.end_is_read or not may_have_reached(member, committed))
+        and member.wal
+        and (member.wal.end_is_read or not may_have_reached(member, committed))
         and member_id(member) in voters
         and _end(member) < committed
         and not runs_now(member)
@@ -256,10 +251,10 @@ def _without_votes(
     """The members that cannot have voted by right for a leader of the highest log, and what that means, where too few are left
     that can: nobody votes for a log that ends in an earlier term than its own (the Raft paper, 5.4.1), and a disk that was begun
     ``anew`` has no right to vote before it was. Of those, the ``kept`` ones are named: the others are no witnesses anyhow."""
-    if not sets or not isinstance(head.log, LogEvidence):
+    if not sets or head.wal is None:
         return (), ""
     voters = sets[-1].voters
-    for before, run in itertools.pairwise(head.log.runs):
+    for before, run in itertools.pairwise(head.wal.runs):
         if run.first != before.last + 1:
             continue
         against = {
@@ -281,19 +276,17 @@ def _without_votes(
 
 
 def _born_in(member: MemberEvidence) -> int:
-    return member.log.born_term if isinstance(member.log, LogEvidence) and member.log.born_term > 1 else 0
+    return member.wal.born_term if member.wal and member.wal.born_term > 1 else 0
 
 
 def _holds_of(member: MemberEvidence, after: int, before: int) -> bool:
     """Whether a log has an entry of a term between two."""
-    return isinstance(member.log, LogEvidence) and any(after < run.term < before for run in member.log.runs)
+    return member.wal is not None and any(after < run.term < before for run in member.wal.runs)
 
 
 def runs_now(member: MemberEvidence) -> bool:
     """Whether an etcd runs on a log: it was read at another moment than the others, and has gone on since."""
-    return isinstance(member.live, LiveEvidence) or (
-        isinstance(member.process, ProcessEvidence) and member.process.running
-    )
+    return member.status is not None or (member.known_process is not None and member.known_process.running)
 
 
 def may_have_reached(member: MemberEvidence, index: int) -> bool:
@@ -308,9 +301,9 @@ def may_have_reached(member: MemberEvidence, index: int) -> bool:
 
 def unreadable_behind(member: MemberEvidence, index: int) -> bool:
     """Whether a log held entries behind one that cannot be read there any more."""
-    return isinstance(member.log, LogEvidence) and any(run.last > index for run in member.log.unreadable)
+    return member.wal is not None and any(run.last > index for run in member.wal.unreadable)
 
 
 def _end(member: MemberEvidence) -> int:
-    assert isinstance(member.log, LogEvidence)
-    return max([member.log.last_index, *(run.last for run in member.log.unreadable)])
+    assert member.wal
+    return max([member.wal.last_index, *(run.last for run in member.wal.unreadable)])

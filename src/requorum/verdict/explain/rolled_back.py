@@ -2,7 +2,7 @@
 
 from collections.abc import Sequence
 
-from requorum.evidence.leftovers import Around, FoundRun
+from requorum.evidence.leftovers import FoundRun
 from requorum.evidence.model import Survey
 from requorum.shellwords import quote
 from requorum.verdict.explain.text import loss_text
@@ -33,7 +33,7 @@ def records_of(survey: Survey, path: str) -> tuple[FoundRun, ...]:
 
 
 def _runs(survey: Survey) -> list[FoundRun]:
-    return [run for member in survey.members if isinstance(member.around, Around) for run in member.around.runs]
+    return [run for member in survey.members if member.leftovers for run in member.leftovers.runs]
 
 
 def _is_data_of(run: FoundRun, path: str) -> bool:

@@ -4,7 +4,7 @@ import datetime
 from dataclasses import dataclass
 from typing import Literal
 
-from requorum.evidence.model import DbEvidence, Survey
+from requorum.evidence.model import Survey
 from requorum.verdict import model
 from requorum.verdict.explain import rolled_back
 from requorum.verdict.explain.text import loss_text
@@ -35,7 +35,7 @@ def brief(survey: Survey, verdict: Verdict, named: Source | None = None) -> Brie
     if verdict.start is not None:
         started, left = verdict.start.members, ", ".join(one.member for one in verdict.start.left_behind)
         what = f"no restore is needed: start {', '.join(started)}" + (left and f", but not {left}")
-        times = [one.db.modified for one in survey.members if one.name in started and isinstance(one.db, DbEvidence)]
+        times = [one.readable_db.modified for one in survey.members if one.name in started and one.readable_db]
         return _of_recovery(survey, verdict, what, None, max(times, default=""))
     if verdict.kind == model.UNDECIDED:
         loss = "not known yet; keep every disk as it is"

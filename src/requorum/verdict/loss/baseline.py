@@ -96,19 +96,21 @@ class Newest:
 def newest_of(survey: Survey, cluster: Electorate, together: tuple[MergedLog, ...]) -> Newest:
     """Compute it from the members that count, and from what lies beside any member's data dir."""
     forks, members, compared, untied = survey.forks, survey.members, survey.compared, survey.untied
-    logs = tuple(member.log for member in cluster.counted if isinstance(member.log, LogEvidence))
-    highest = cluster.head.log if cluster.head is not None and isinstance(cluster.head.log, LogEvidence) else None
+    logs = tuple(member.wal for member in cluster.counted if member.wal)
+    highest = cluster.head.wal if cluster.head is not None and cluster.head.wal else None
     why = proof_gaps.unproven(cluster, forks) or force_new_cluster.unproven(cluster, members)
     blank = Newest(log=highest, last=0, point=Point(index=0, revision=0, doubts=()), extra=(), others=(), unproven=None)
     states = [(blank.point, False)]  # with whether some record of the db was altered
     for member in cluster.counted:
-        if not isinstance(member.db, DbEvidence) or not member.db.sound or member.name in cluster.diverged:
+        if member.readable_db is None or not member.readable_db.sound or member.name in cluster.diverged:
             continue
         altered = member.name in cluster.claims.altered
-        states.append((Point(index=member.db.applied_index, revision=member.db.revision, doubts=()), altered))
-        if isinstance(member.tail, Tail):
-            to = shared_to(member, blank, member.tail.to_index)
-            states.append((point_on(member.tail, member.db, to), altered))
+        states.append(
+            (Point(index=member.readable_db.applied_index, revision=member.readable_db.revision, doubts=()), altered)
+        )
+        if member.replay:
+            to = shared_to(member, blank, member.replay.to_index)
+            states.append((point_on(member.replay, member.readable_db, to), altered))
     for merged in together:
         if all(piece.proven for piece in merged.pieces):
             tail = merged.tail
@@ -171,8 +173,8 @@ def newest_of(survey: Survey, cluster: Electorate, together: tuple[MergedLog, ..
 
 
 def _has_auth(member: MemberEvidence) -> bool:
-    in_db = isinstance(member.db, DbEvidence) and member.db.auth_enabled
-    return in_db or (isinstance(member.log, LogEvidence) and member.log.auth_enabled_at > 0)
+    in_db = member.readable_db is not None and member.readable_db.auth_enabled
+    return in_db or (member.wal is not None and member.wal.auth_enabled_at > 0)
 
 
 def point_on(tail: Tail, db: DbEvidence, index: int) -> Point:

@@ -13,8 +13,7 @@ from bisect import bisect_left, bisect_right
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 
-from requorum.evidence.leftovers import Around
-from requorum.evidence.model import DbEvidence, Footing, Fork, LogEvidence, MemberEvidence, Survey, Tail
+from requorum.evidence.model import DbEvidence, Footing, Fork, LogEvidence, MemberEvidence, Survey
 from requorum.verdict.model import Source, StartAsIs
 
 _Span = tuple[int, int]
@@ -66,7 +65,7 @@ def _audited(survey: Survey, source: Source, cluster: int = 0) -> tuple[int, str
         return 0, ""
     if source.kind == "snapshot":
         return _of_snapshot(survey, source, cluster)
-    logs = {member.name: member.log for member in survey.members if isinstance(member.log, LogEvidence)}
+    logs = {member.name: member.wal for member in survey.members if member.wal}
     pieces = [(piece.member, piece.first, piece.last) for piece in source.pieces]
     if not pieces and source.to_index > source.from_index:
         pieces = [(source.member, source.from_index + 1, source.to_index)]
@@ -88,10 +87,10 @@ def _audited(survey: Survey, source: Source, cluster: int = 0) -> tuple[int, str
 def _of_snapshot(survey: Survey, source: Source, cluster: int) -> tuple[int, str]:
     """Count the writes that a snapshot lacks, starting from the trustworthy db with the highest revision."""
     dbs = [
-        (member, member.db)
+        (member, member.readable_db)
         for member in survey.members
-        if isinstance(member.db, DbEvidence) and member.db.sound
-        if not isinstance(member.log, LogEvidence) or cluster in (0, member.log.cluster_id)
+        if member.readable_db and member.readable_db.sound
+        if member.wal is None or cluster in (0, member.wal.cluster_id)
         if not _contradicted(member) and not _outvoted(member, survey)
     ]
     base, floor, revision, shared, skipped = "", 0, 1, source.revision, 0
@@ -113,11 +112,7 @@ def _of_snapshot(survey: Survey, source: Source, cluster: int) -> tuple[int, str
 
 def audit_start(survey: Survey, start: StartAsIs) -> str:
     """What the members that would be started lack together; empty when they lack nothing."""
-    logs = [
-        (member, member.log)
-        for member in survey.members
-        if member.name in start.members and isinstance(member.log, LogEvidence)
-    ]
+    logs = [(member, member.wal) for member in survey.members if member.name in start.members and member.wal]
     if not logs:
         return ""
     head, log = max(logs, key=lambda pair: (pair[1].last_term, pair[1].last_index))
@@ -147,7 +142,7 @@ def _clipped(log: LogEvidence, first: int, last: int) -> list[tuple[int, int, in
 
 def _lacking(survey: Survey, choice: _Choice) -> tuple[dict[int, list[_Span]], set[str]]:
     """Return the possible writes that the choice lacks, by term, and the members whose WALs contain them."""
-    logs = [(member.name, member.log) for member in survey.members if isinstance(member.log, LogEvidence)]
+    logs = [(member.name, member.wal) for member in survey.members if member.wal]
     base = next((log for name, log in logs if name == choice.base), None)
     ours = [log for _, log in logs if choice.cluster in (0, log.cluster_id)]
     top = max(ours, key=lambda log: (log.last_term, log.last_index), default=None)
@@ -183,9 +178,9 @@ def _quiet(name: str, survey: Survey) -> list[int]:
     neither its own log nor most of the others contradict. What was replayed need not lie in this log, if the same does."""
     fit = {member.name for member in survey.members if not (_contradicted(member) or _outvoted(member, survey))} | {""}
     tails = [
-        (member.tail, [(member.name, 1, member.tail.to_index)])
+        (member.replay, [(member.name, 1, member.replay.to_index)])
         for member in survey.members
-        if member.name in fit and isinstance(member.tail, Tail)
+        if member.name in fit and member.replay
     ]
     for merged in survey.merged:
         if merged.base in fit and all(piece.proven for piece in merged.pieces):
@@ -205,12 +200,7 @@ def _quiet(name: str, survey: Survey) -> list[int]:
 
 def _same(name: str, other: str, survey: Survey) -> list[_Span]:
     """Where two members' logs hold the same entries."""
-    logs = [
-        member.log
-        for wanted in (name, other)
-        for member in survey.members
-        if member.name == wanted and isinstance(member.log, LogEvidence)
-    ]
+    logs = [member.wal for wanted in (name, other) for member in survey.members if member.name == wanted and member.wal]
     if len(logs) < 2 or logs[0].cluster_id != logs[1].cluster_id:
         return []
     parted = _parted(name, other, survey.forks)
@@ -227,7 +217,7 @@ def _same(name: str, other: str, survey: Survey) -> list[_Span]:
 
 def _contradicted(member: MemberEvidence) -> bool:
     """Whether a db's own log contradicts it."""
-    footing = member.db.footing if isinstance(member.db, DbEvidence) else None
+    footing = member.readable_db.footing if member.readable_db else None
     return isinstance(footing, Footing) and footing.kind in ("refuted", "altered", "unclear")
 
 
@@ -338,9 +328,9 @@ def _records_there(survey: Survey, name: str, base: str) -> int:
     """The entry up to which another member's db holds the records that a member's log wrote, whichever entries wrote them there;
     0 where nothing tells. Both may have been restored, and begun another log."""
     db = next((member.db for member in survey.members if member.name == name), None)
-    if name == base or not isinstance(db, DbEvidence) or not db.sound or not isinstance(db.footing, Footing):
+    if name == base or not isinstance(db, DbEvidence) or not db.sound or db.alignment is None:
         return 0
-    known = db.footing.kind == "records" and db.consistent_index == db.applied_index
+    known = db.alignment.kind == "records" and db.consistent_index == db.applied_index
     agreed, _ = _alike(survey, name, base)
     return db.applied_index if known and agreed >= db.last_revision else 0
 
@@ -378,9 +368,9 @@ def _revisions(survey: Survey, choice: _Choice) -> tuple[int, str]:
         db = member.db
         if not isinstance(db, DbEvidence) or not db.sound or _outvoted(member, survey):
             continue
-        if isinstance(member.log, LogEvidence) and choice.cluster not in (0, member.log.cluster_id):
+        if member.wal and choice.cluster not in (0, member.wal.cluster_id):
             continue
-        if isinstance(db.footing, Footing) and db.footing.kind in ("refuted", "altered"):
+        if db.alignment and db.alignment.kind in ("refuted", "altered"):
             continue
         agreed, differ = _alike(survey, member.name, choice.base)
         other = db.last_revision - agreed - _skipped(survey, member, agreed, db.last_revision, choice.cluster)
@@ -401,12 +391,12 @@ def _revisions(survey: Survey, choice: _Choice) -> tuple[int, str]:
 
 def _skipped(survey: Survey, member: MemberEvidence, after: int, last: int, cluster: int) -> int:
     """Return how many of a db's revisions in a span every record of its cluster's rebuild shows to be skipped by the bump."""
-    cluster = member.log.cluster_id if isinstance(member.log, LogEvidence) and member.log.cluster_id else cluster
+    cluster = member.wal.cluster_id if member.wal and member.wal.cluster_id else cluster
     records = [
         run
         for holder in survey.members
-        if isinstance(holder.around, Around)
-        for run in holder.around.runs
+        if holder.leftovers
+        for run in holder.leftovers.runs
         if cluster and run.rebuilt_cluster_id == cluster
     ]
     if not records:

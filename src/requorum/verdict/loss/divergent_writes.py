@@ -6,7 +6,7 @@ from collections.abc import Collection, Sequence
 from dataclasses import dataclass, replace
 
 from requorum.evidence import revision_bumps
-from requorum.evidence.leftovers import Around, FoundFolder
+from requorum.evidence.leftovers import FoundFolder
 from requorum.evidence.majority import held_alone, writes_after
 from requorum.evidence.model import Comparison, DbEvidence, Footing, Fork, LogEvidence, MemberEvidence, Run, Survey
 from requorum.evidence.ranges import count, union, within
@@ -44,7 +44,7 @@ def beside(cluster: Electorate, last: int, survey: Survey) -> tuple[Aside, ...]:
     beyond: list[Aside] = []
     overwritten: list[Aside] = []
     for member in survey.members:
-        for folder in member.around.folders if isinstance(member.around, Around) and cluster.cluster_id else ():
+        for folder in member.leftovers.folders if member.leftovers and cluster.cluster_id else ():
             if folder.cluster_id != cluster.cluster_id:
                 continue
             if diverged := _diverged_folder(member, folder, cluster, survey):
@@ -104,13 +104,13 @@ def _folder(member: MemberEvidence, folder: FoundFolder, fork: int, what: str) -
 def _overwritten_from(member: MemberEvidence, folder: FoundFolder, cluster: Electorate) -> int:
     """The first entry at the end of a member's earlier data that the highest log has in a later term; 0 for none. It may have
     been acknowledged: the member has voted since with an empty disk, under the same id."""
-    own, head = member.log, cluster.head.log if cluster.head is not None else None
+    own, head = member.wal, cluster.head.log if cluster.head is not None else None
     if not isinstance(own, LogEvidence) or not isinstance(head, LogEvidence) or own.member_id != folder.member_id:
         return 0
     fork = min((run.first for run in head.runs if run.term > folder.last_term), default=0)
     if not 0 < fork <= folder.last_index:
         return 0
-    logs = [member.log for member in cluster.counted if isinstance(member.log, LogEvidence)]
+    logs = [member.wal for member in cluster.counted if member.wal]
     alike = any(run.term == folder.last_term and run.last == fork - 1 for log in logs for run in log.runs)
     return fork if alike else min(fork, folder.consistent_index + 1)
 
@@ -132,7 +132,7 @@ def histories(
         ]
     groups: list[list[MemberEvidence]] = []
     for member in leaving:
-        if not isinstance(member.log, LogEvidence):
+        if member.wal is None:
             continue
         group = next(
             (group for group in groups if agrees(member, group[0], forks) or agrees(group[0], member, forks)), None
@@ -143,21 +143,21 @@ def histories(
             group.append(member)
     out = [
         Aside(
-            names=(member.log.cut_off.path,),
-            fork=member.log.cut_off.fork,
-            last=member.log.cut_off.last,
-            writes=member.log.cut_off.writes,
+            names=(member.wal.cut_off.path,),
+            fork=member.wal.cut_off.fork,
+            last=member.wal.cut_off.last,
+            writes=member.wal.cut_off.writes,
         )
         for member in cluster.counted
-        if isinstance(member.log, LogEvidence) and member.log.cut_off is not None
+        if member.wal and member.wal.cut_off is not None
     ][:1]
     for group in groups:
         told = []
         for member in group:
-            assert isinstance(member.log, LogEvidence)
+            assert member.wal
             tied = of_one_log(member, head, forks)  # else they part in what was purged since
-            index = _parted_from(member.log, head, fork_of(member, head, forks)) if tied else 1
-            told.append((index, *_held_from(member, member.log, index, cluster, compared, tied=tied)))
+            index = _parted_from(member.wal, head, fork_of(member, head, forks)) if tied else 1
+            told.append((index, *_held_from(member, member.wal, index, cluster, compared, tied=tied)))
         out.append(
             Aside(
                 names=tuple(sorted(member.name for member in group)),
@@ -182,10 +182,10 @@ def _held_from(
     """The last entry of another history, and how many writes it may hold from one on. What a disk was restored from is in no log;
     and what its db shares with one of this history is not lost, whichever entries wrote it."""
     end, writes = _from(log, index)
-    if isinstance(member.db, DbEvidence) and member.db.sound:
-        own, footing = _of_its_own(member, cluster, compared), member.db.footing
+    if member.readable_db and member.readable_db.sound:
+        own, footing = _of_its_own(member, cluster, compared), member.readable_db.footing
         known = isinstance(footing, Footing) and footing.kind in ("records", "start")  # else its index is a mere claim
-        held = member.db.applied_index if known else 0
+        held = member.readable_db.applied_index if known else 0
         if log.restored_at or (held and not (own and tied)):
             return end, own + _from(log, max(index, held + 1))[1]
     return end, writes + _behind_its_log(member, cluster, max(end, index - 1))
@@ -196,22 +196,22 @@ def _behind_its_log(member: MemberEvidence, cluster: Electorate, end: int) -> in
     than it has revisions."""
     if counted := index_counted(member, cluster):
         return max(counted - end, 0)
-    if not isinstance(member.db, DbEvidence) or not member.db.sound:
+    if member.readable_db is None or not member.readable_db.sound:
         return 0
-    return max(min(member.db.applied_index - end, member.db.last_revision - 1), 0)
+    return max(min(member.readable_db.applied_index - end, member.readable_db.last_revision - 1), 0)
 
 
 def unread(cluster: Electorate, forks: Sequence[Fork], members: Sequence[MemberEvidence]) -> Doubt | None:
     """That another history, or a cluster that one of these became, goes on behind what can be read of its log: nobody can tell
     how much was acknowledged there."""
     for member in later(cluster, members):
-        if not isinstance(member.log, LogEvidence) or not member.log.end_is_read:
+        if member.wal is None or not member.wal.end_is_read:
             return Reason(
                 "other-timeline-unreadable",
                 f"{member.name} became another cluster, and no log tells all that was acknowledged there",
             )
     for member in cluster.rivals:
-        if cluster.head is not None and isinstance(member.log, LogEvidence) and not member.log.end_is_read:
+        if cluster.head is not None and member.wal and not member.wal.end_is_read:
             fork = fork_of(member, cluster.head, forks)
             return Reason(
                 "other-timeline-unreadable",
@@ -224,9 +224,9 @@ def unread(cluster: Electorate, forks: Sequence[Fork], members: Sequence[MemberE
 def _parted_from(log: LogEvidence, head: MemberEvidence, fork: int) -> int:
     """The entry from which on two histories may differ: before the first one that is known to, some may be unreadable, or cut off
     with the end of a log whose db goes further."""
-    if isinstance(head.log, LogEvidence):
-        fork = min(fork, log.last_index + 1, head.log.last_index + 1)
-    hidden = [*log.unreadable, *(head.log.unreadable if isinstance(head.log, LogEvidence) else ())]
+    if head.wal:
+        fork = min(fork, log.last_index + 1, head.wal.last_index + 1)
+    hidden = [*log.unreadable, *(head.wal.unreadable if head.wal else ())]
     while any(run.first <= fork - 1 <= run.last for run in hidden):
         fork -= 1
     return fork
@@ -238,18 +238,18 @@ def strangers(
     """What the disks of other clusters hold: a member that was emptied, or restored by itself, and then served."""
     out = []
     for member in members:
-        if not isinstance(member.log, LogEvidence) or member.log.cluster_id in (0, cluster.cluster_id):
+        if member.wal is None or member.wal.cluster_id in (0, cluster.cluster_id):
             continue
-        index = 1 + (member.log.restored_at or 0)
-        last, writes = _from(member.log, index)
+        index = 1 + (member.wal.restored_at or 0)
+        last, writes = _from(member.wal, index)
         shared = _shared(member, cluster, compared)
         if shared > 1:  # up to the snapshot that this cluster began with the two are of one history
             began = restored_at(cluster.counted)
             if not _differs_by(began, member, cluster, compared):
                 shared = max(shared, began)
             writes = writes_after(member, shared)
-        elif member.log.restored_at and isinstance(member.db, DbEvidence) and member.db.sound:
-            writes = _from(member.log, max(index, member.db.applied_index + 1))[1]
+        elif member.wal.restored_at and member.readable_db and member.readable_db.sound:
+            writes = _from(member.wal, max(index, member.readable_db.applied_index + 1))[1]
             writes += _of_its_own(member, cluster, compared)
         what = "is another cluster's, and holds what was written to it"
         out.append(Aside(names=(member.name,), fork=index, last=last, writes=writes, what=what))
@@ -271,22 +271,22 @@ def later(cluster: Electorate, members: Sequence[MemberEvidence]) -> tuple[Membe
     """The members that became another cluster, and served as one, after this one had stopped: what clients wrote there since is
     nowhere else, however well this one is proven. By itself only a cluster of one serves; others, and one that this cluster was
     rebuilt from, are of an earlier life."""
-    head = cluster.head.log if cluster.head is not None and isinstance(cluster.head.log, LogEvidence) else None
-    with_logs = [member for member in cluster.counted if isinstance(member.log, LogEvidence)] or cluster.counted
-    stopped = max((member.db.modified for member in with_logs if isinstance(member.db, DbEvidence)), default="")
+    head = cluster.head.wal if cluster.head is not None and cluster.head.wal else None
+    with_logs = [member for member in cluster.counted if member.wal] or cluster.counted
+    stopped = max((member.readable_db.modified for member in with_logs if member.readable_db), default="")
     known = {*cluster.voters, *(head.founders if head is not None else ())}
     return tuple(
         member
         for member in members
         if _without_log(member, known, stopped)
         or (
-            isinstance(member.log, LogEvidence)
-            and member.log.cluster_id not in (0, cluster.cluster_id)
-            and member.log.restored_at is not None
-            and member.log.voter_sets
-            and member.log.voter_sets[-1].voters == (member.log.member_id,)
-            and not (head is not None and head.restored_at and not member.log.restored_at)
-            and (member.db.modified > stopped if isinstance(member.db, DbEvidence) else bool(member.log.restored_at))
+            member.wal
+            and member.wal.cluster_id not in (0, cluster.cluster_id)
+            and member.wal.restored_at is not None
+            and member.wal.voter_sets
+            and member.wal.voter_sets[-1].voters == (member.wal.member_id,)
+            and not (head is not None and head.restored_at and not member.wal.restored_at)
+            and (member.readable_db.modified > stopped if member.readable_db else bool(member.wal.restored_at))
         )
     )
 
@@ -297,15 +297,15 @@ def earlier(
     """The disks of another cluster of these members, while this one is young: its log still shows how it began, restored or
     empty. Who began it may not have known what they hold. An older one has long been what clients write to; then only those
     that hold what it surely lacks."""
-    head = cluster.head.log if cluster.head is not None and isinstance(cluster.head.log, LogEvidence) else None
+    head = cluster.head.wal if cluster.head is not None and cluster.head.wal else None
     if head is None:
         return ()
     told = later(cluster, members)
     return tuple(
         member
         for member in members
-        if isinstance(member.log, LogEvidence)
-        and member.log.cluster_id not in (0, cluster.cluster_id)
+        if member.wal
+        and member.wal.cluster_id not in (0, cluster.cluster_id)
         and member not in told
         and (head.restored_at is not None or held_alone(member, untied))
         and of_these(member, members, cluster.cluster_id)
@@ -315,7 +315,7 @@ def earlier(
 def _without_log(member: MemberEvidence, known: Collection[int], stopped: str) -> bool:
     """Whether a db whose log is gone is a later cluster's of one."""
     db = member.db
-    if isinstance(member.log, LogEvidence) or not isinstance(db, DbEvidence) or not db.sound or not known:
+    if member.wal or not isinstance(db, DbEvidence) or not db.sound or not known:
         return False
     return len(db.peers) == 1 and db.peers[0].id not in known and db.modified > stopped
 
@@ -324,14 +324,14 @@ def gone(cluster: Electorate, compared: Sequence[Comparison]) -> tuple[Aside, ..
     """What the dbs of members that are none any more may hold, and nothing of this history does. One whose records are all what
     its log wrote holds nothing else, as far as the highest log goes."""
     out = []
-    last = cluster.head.log.last_index if cluster.head and isinstance(cluster.head.log, LogEvidence) else 0
+    last = cluster.head.wal.last_index if cluster.head and cluster.head.wal else 0
     for member in cluster.gone:
-        if member in cluster.removed and isinstance(member.db, DbEvidence) and member.db.applied_index <= last:
+        if member in cluster.removed and member.readable_db and member.readable_db.applied_index <= last:
             continue
-        writes = _of_its_own(member, cluster, compared) if isinstance(member.db, DbEvidence) and member.db.sound else 0
+        writes = _of_its_own(member, cluster, compared) if member.readable_db and member.readable_db.sound else 0
         if writes:
             what = "is no member any more, and has a db that may hold what the others do not,"
-            index = member.db.applied_index if isinstance(member.db, DbEvidence) else 0
+            index = member.readable_db.applied_index if member.readable_db else 0
             out.append(
                 Aside(names=(member.name,), fork=max(index - writes, 0) + 1, last=index, writes=writes, what=what)
             )
@@ -342,7 +342,7 @@ def _of_its_own(member: MemberEvidence, cluster: Electorate, compared: Sequence[
     """How many writes a restored db may hold that no disk of the cluster does: those behind the last revision up to which it is
     known to hold the same as one of theirs."""
     shared = _shared(member, cluster, compared)
-    last = member.db.last_revision if isinstance(member.db, DbEvidence) else 0
+    last = member.readable_db.last_revision if member.readable_db else 0
     return revision_bumps.writes_between(shared, last, revision_bumps.of_member(member))
 
 
@@ -368,8 +368,8 @@ def _from(log: LogEvidence, index: int) -> tuple[int, int]:
 def index_counted(member: MemberEvidence, cluster: Electorate) -> int:
     """The index up to which a db's data goes, as far as it may move the yardstick: 0 for one that is not sound, or that
     something contradicts."""
-    if not isinstance(member.db, DbEvidence) or not member.db.sound:
+    if member.readable_db is None or not member.readable_db.sound:
         return 0
     if member.name in cluster.diverged or member.name in cluster.claims.unfit:
         return 0
-    return member.db.applied_index
+    return member.readable_db.applied_index

@@ -1,6 +1,6 @@
 """Which dbs are of another life of the cluster than the logs that are left, and may hold what those do not."""
 
-from requorum.evidence.model import DbEvidence, Footing, LogEvidence, MemberEvidence, Unknown
+from requorum.evidence.model import DbEvidence, LogEvidence, MemberEvidence
 from requorum.verdict.cluster.view import Electorate
 from requorum.verdict.loss.baseline import Newest
 
@@ -21,8 +21,8 @@ def of_another_life(cluster: Electorate, newest: Newest) -> dict[str, str]:
         elif why := another_term(member, newest):
             out[member.name] = why
         elif (
-            isinstance(member.log, Unknown)
-            and not isinstance(db.footing, Footing)
+            member.wal is None
+            and db.alignment is None
             and newest.log is not None
             and db.consistent_index > newest.log.last_index
         ):
@@ -33,12 +33,8 @@ def of_another_life(cluster: Electorate, newest: Newest) -> dict[str, str]:
                 f"an empty disk"
             )
     for rival in cluster.rivals:
-        if (
-            isinstance(rival.db, DbEvidence)
-            and isinstance(rival.db.footing, Footing)
-            and rival.db.footing.kind == "refuted"
-        ):
-            out[rival.name] = _does_not_count(rival, rival.db.footing.why)
+        if rival.readable_db and rival.readable_db.alignment and rival.readable_db.alignment.kind == "refuted":
+            out[rival.name] = _does_not_count(rival, rival.readable_db.alignment.why)
     return out
 
 
@@ -57,7 +53,7 @@ def _joined_beyond(member: MemberEvidence, cluster: Electorate) -> str:
         (
             other.name
             for other in emptied
-            if isinstance(other.log, LogEvidence) and other.log.born_term > 1 and other.log.last_index > own.last_index
+            if other.wal and other.wal.born_term > 1 and other.wal.last_index > own.last_index
         ),
         "",
     )

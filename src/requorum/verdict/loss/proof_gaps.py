@@ -5,8 +5,8 @@ one of those that were read, once they are half of them; what else the disks tel
 from collections.abc import Sequence
 from typing import Literal
 
-from requorum.evidence.leftovers import CUT_OFF_LOG, Around
-from requorum.evidence.model import DbEvidence, Fork, LogEvidence, MemberConfig, MemberEvidence, VoterSet
+from requorum.evidence.leftovers import CUT_OFF_LOG
+from requorum.evidence.model import DbEvidence, Fork, LogEvidence, MemberEvidence, VoterSet
 from requorum.evidence.timelines import fork_of
 from requorum.verdict.cluster import force_new_cluster, shutdown_record
 from requorum.verdict.cluster.identity import member_id
@@ -37,7 +37,7 @@ def unproven(cluster: Electorate, forks: Sequence[Fork]) -> Doubt | None:
 def _applied_elsewhere(cluster: Electorate) -> Doubt | None:
     """That a db which is ahead of its own log, or has none, has applied what the history that is followed does not have, or what
     too few of its voters' logs go on to: it was committed, and disks went back in time, or were emptied."""
-    head = cluster.head.log if cluster.head is not None and isinstance(cluster.head.log, LogEvidence) else None
+    head = cluster.head.wal if cluster.head is not None and cluster.head.wal else None
     if head is None:
         return None
     for holder in cluster.counted:
@@ -59,8 +59,8 @@ def _applied_elsewhere(cluster: Electorate) -> Doubt | None:
             member_id(member): member.name
             for member in cluster.counted
             if member_id(member) in cluster.voters
-            and isinstance(member.log, LogEvidence)
-            and member.log.last_index < db.applied_index
+            and member.wal
+            and member.wal.last_index < db.applied_index
             and not may_have_reached(member, db.applied_index)
         }
         if len(cluster.voters) - len(short) < majority(len(cluster.voters)):
@@ -75,17 +75,17 @@ def _applied_elsewhere(cluster: Electorate) -> Doubt | None:
 def _removed_since(cluster: Electorate, voter_set: VoterSet) -> set[int]:
     """Voters of a set that were removed later, and whose logs hold this history up to their removal and beyond no end of it:
     what they held is known."""
-    head = cluster.head.log if cluster.head is not None and isinstance(cluster.head.log, LogEvidence) else None
+    head = cluster.head.wal if cluster.head is not None and cluster.head.wal else None
     out = set()
     for member in cluster.gone:
         number = member_id(member)
-        if head is None or number not in voter_set.voters or not isinstance(member.log, LogEvidence):
+        if head is None or number not in voter_set.voters or member.wal is None:
             continue
         gone = next(
             (later.index for later in head.voter_sets if later.index > voter_set.index and number not in later.voters),
             0,
         )
-        if gone and gone <= member.log.last_index <= head.last_index and read_to_end(member):
+        if gone and gone <= member.wal.last_index <= head.last_index and read_to_end(member):
             out.add(number)
     return out
 
@@ -96,20 +96,18 @@ def _committed_elsewhere(cluster: Electorate, forks: Sequence[Fork]) -> Doubt | 
     alone shows itself that it threw its end away."""
     every = (*cluster.counted, *cluster.rivals)
     for knows in every:
-        if not isinstance(knows.log, LogEvidence):
+        if knows.wal is None:
             continue
-        commit = knows.log.commit
+        commit = knows.wal.commit
         others = [member for member in every if member is not knows and _lacks(member, knows, forks)]
         if not any((member in cluster.rivals) != (knows in cluster.rivals) for member in others):
             continue  # whoever lags in the history that is followed, or led it once, is looked at elsewhere
-        sets = [*knows.log.voter_sets[:1], *(one for one in knows.log.voter_sets if one.index <= commit)]
+        sets = [*knows.wal.voter_sets[:1], *(one for one in knows.wal.voter_sets if one.index <= commit)]
         voters = sets[-1].voters if sets else ()
         without = {
             member_id(member): member.name
             for member in others
-            if member_id(member) in voters
-            and isinstance(member.log, LogEvidence)
-            and not force_new_cluster.forced(member.log)[0]
+            if member_id(member) in voters and member.wal and not force_new_cluster.forced(member.wal)[0]
         }
         if voters and len(voters) - len(without) < majority(len(voters)):
             return Reason(
@@ -123,21 +121,21 @@ def _committed_elsewhere(cluster: Electorate, forks: Sequence[Fork]) -> Doubt | 
 
 def _lacks(member: MemberEvidence, knows: MemberEvidence, forks: Sequence[Fork]) -> bool:
     """Whether a log has not got what another knows to be committed."""
-    if not isinstance(member.log, LogEvidence) or not isinstance(knows.log, LogEvidence):
+    if member.wal is None or knows.wal is None:
         return False
-    if 0 < fork_of(member, knows, forks) <= knows.log.commit:
+    if 0 < fork_of(member, knows, forks) <= knows.wal.commit:
         return True
-    return member.log.last_index < knows.log.commit and not may_have_reached(member, knows.log.commit)
+    return member.wal.last_index < knows.wal.commit and not may_have_reached(member, knows.wal.commit)
 
 
 def _before_forks(cluster: Electorate, forks: Sequence[Fork]) -> tuple[VoterSet, ...]:
     """Who voted where other histories leave this one: a history that has made its own voters proves nothing by them."""
-    if cluster.head is None or not isinstance(cluster.head.log, LogEvidence):
+    if cluster.head is None or cluster.head.wal is None:
         return ()
     out = []
     for rival in cluster.rivals:
         index = fork_of(rival, cluster.head, forks)
-        before = [voter_set for voter_set in cluster.head.log.voter_sets if voter_set.index < index]
+        before = [voter_set for voter_set in cluster.head.wal.voter_sets if voter_set.index < index]
         out += before[-1:]
     return tuple(out)
 
@@ -153,7 +151,7 @@ def supported(cluster: Electorate, forks: Sequence[Fork]) -> bool:
 def before_its_commit(cluster: Electorate, reached: int) -> Doubt | None:
     """That a log ends, with nothing broken there, before an entry which its own member knew to be committed, and no disk has:
     what came behind that entry nobody knows. ``reached``: the last entry that is known from elsewhere."""
-    with_logs = [member for member in cluster.counted if isinstance(member.log, LogEvidence)]
+    with_logs = [member for member in cluster.counted if member.wal]
     ends = [max([log.last_index, *(run.last for run in log.unreadable)]) for log in map(_log, with_logs)]
     for member in with_logs:
         commit = _log(member).commit
@@ -167,20 +165,20 @@ def before_its_commit(cluster: Electorate, reached: int) -> Doubt | None:
 
 
 def _log(member: MemberEvidence) -> LogEvidence:
-    assert isinstance(member.log, LogEvidence)
-    return member.log
+    assert member.wal
+    return member.wal
 
 
 def behind_a_cut(cluster: Electorate, told: int) -> tuple[int, Doubt | None]:
     """What a db holds that nothing else tells (``told``: the revision that all else comes to), because etcd's own repair has cut
     off the end of its log: to what is left of that it looks altered."""
     held = [
-        (member.db.last_revision, member.name)
+        (member.readable_db.last_revision, member.name)
         for member in cluster.counted
-        if isinstance(member.db, DbEvidence)
+        if member.readable_db
         and member.name in cluster.claims.altered
-        and isinstance(member.around, Around)
-        and any(file.kind == CUT_OFF_LOG for file in member.around.files)
+        and member.leftovers
+        and any(file.kind == CUT_OFF_LOG for file in member.leftovers.files)
     ]
     revision, name = max(held, default=(0, ""))
     if revision <= told:
@@ -200,10 +198,10 @@ def removed_member_ahead(cluster: Electorate, reach: int) -> Doubt | None:
     A member that leaves in the ordinary way is never ahead, so it was forced out, or it ran on other data.
     """
     for member in cluster.gone:
-        if isinstance(member.db, DbEvidence) and member.db.sound and member.db.last_revision > reach:
+        if member.readable_db and member.readable_db.sound and member.readable_db.last_revision > reach:
             return Reason(
                 "removed-member-ahead",
-                f"{member.name} was removed from the cluster, but its db is at revision {member.db.last_revision} and the "
+                f"{member.name} was removed from the cluster, but its db is at revision {member.readable_db.last_revision} and the "
                 f"remaining members reach only {reach}",
             )
     return None
@@ -214,7 +212,7 @@ def beyond_the_logs(cluster: Electorate, last: int, reach: int) -> Doubt | None:
     (beyond ``reach``), and holds other records: it was put there, and served since."""
     for member in cluster.counted:
         db = member.db
-        if isinstance(member.log, LogEvidence) or not isinstance(db, DbEvidence) or not db.sound:
+        if member.wal or not isinstance(db, DbEvidence) or not db.sound:
             continue
         if member.name in cluster.diverged and db.consistent_index > last and db.revision > reach:
             return Reason(
@@ -228,24 +226,24 @@ def beyond_the_logs(cluster: Electorate, last: int, reach: int) -> Doubt | None:
 def before_a_restore(cluster: Electorate, members: Sequence[MemberEvidence], reach: int) -> Doubt | None:
     """Whether data from before a restore lies beside these disks, and may hold more than they do. A restore makes new ids, so
     its entries cannot be compared with these logs; that it is of the same members their peer URLs tell."""
-    if not any(isinstance(member.log, LogEvidence) and member.log.restored_at for member in cluster.counted):
+    if not any(member.wal and member.wal.restored_at for member in cluster.counted):
         return None
     urls = {
         url
         for member in cluster.counted
-        for part in (member.db, member.log)
+        for part in (member.db, member.wal)
         if isinstance(part, DbEvidence | LogEvidence)
         for peer in part.peers
         for url in peer.peer_urls
     }
     # A restore without flags records localhost. The configurations still have the members' URLs; without any, the port tells.
     ports = {url.rpartition(":")[2] for url in urls if url.startswith("http://localhost:")}
-    urls |= {url for member in members if isinstance(member.config, MemberConfig) for url in member.config.peer_urls}
+    urls |= {url for member in members if member.known_config for url in member.known_config.peer_urls}
     found = [
         (folder.revision + max(folder.last_index - folder.consistent_index, 0), member.name, folder.path)
         for member in members
-        if isinstance(member.around, Around)
-        for folder in member.around.folders
+        if member.leftovers
+        for folder in member.leftovers.folders
         if folder.cluster_id not in (0, cluster.cluster_id) and not folder.note
         if any(url in urls or url.rpartition(":")[2] in ports for url in folder.urls)
     ]
@@ -265,12 +263,12 @@ def own_words(cluster: Electorate, what: Literal["index", "revision"]) -> tuple[
     anew in its first term has not been started since, and one that wrote under another id was another member then (a recovery
     that was rolled back). A power-off certificate in force counts as their word."""
     found = [
-        (getattr(member.around.written, what), f"{member.name}'s etcd ({member.around.written.where})")
+        (getattr(member.leftovers.written, what), f"{member.name}'s etcd ({member.leftovers.written.where})")
         for member in cluster.counted
-        if isinstance(member.around, Around)
-        and isinstance(member.log, LogEvidence)
-        and member.log.last_term > 1
-        and member.around.written.member_id == member.log.member_id
+        if member.leftovers
+        and member.wal
+        and member.wal.last_term > 1
+        and member.leftovers.written.member_id == member.wal.member_id
         and member.name not in cluster.claims.forced  # a cluster of one commits by itself
         and not runs_now(member)
     ]

@@ -4,7 +4,6 @@ from collections.abc import Sequence
 from dataclasses import replace
 
 from requorum.evidence.merge_plan import last_shared
-from requorum.evidence.model import LogEvidence
 from requorum.evidence.timelines import known_commit
 from requorum.verdict.cluster.identity import member_id
 from requorum.verdict.cluster.view import Electorate
@@ -18,7 +17,7 @@ ASSUMPTION = "assumed: each disk kept what it had fsynced"
 
 def basis(newest: Newest, cluster: Electorate) -> Basis | None:
     """What the logs prove; None where there is no log."""
-    logs = [(member, member.log) for member in cluster.counted if isinstance(member.log, LogEvidence)]
+    logs = [(member, member.wal) for member in cluster.counted if member.wal]
     if newest.log is None:
         return None
     highest, excluded = newest.log, cluster.seen.excluded

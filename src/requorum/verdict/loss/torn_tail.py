@@ -7,7 +7,7 @@ reason to rebuild what can start.
 
 from dataclasses import replace
 
-from requorum.evidence.model import DbEvidence, LogEvidence, MemberEvidence, Survey, Tail, TermRun
+from requorum.evidence.model import LogEvidence, MemberEvidence, Survey, Tail, TermRun
 from requorum.evidence.ranges import within
 from requorum.evidence.timelines import known_commit
 from requorum.verdict.cluster.identity import member_id
@@ -23,9 +23,9 @@ def taken_off(survey: Survey, cluster: Electorate) -> tuple[Survey, tuple[Findin
     """The survey without such ends, and what is said of them; as it is where there are none."""
     findings = []
     for member in cluster.counted:
-        if not isinstance(member.log, LogEvidence) or runs_now(member):
+        if member.wal is None or runs_now(member):
             continue
-        if last := _last_heard(member, member.log, cluster):
+        if last := _last_heard(member, member.wal, cluster):
             text = (
                 f"what its log holds behind entry {last} is damaged, and no other voter has any of it: nobody was told that it "
                 f"was written"
@@ -41,9 +41,9 @@ def _last_heard(holder: MemberEvidence, log: LogEvidence, cluster: Electorate) -
     """The last entry of a log that anybody else has, where what comes behind it is damaged and was never acknowledged;
     0 for anything else."""
     others = [
-        member.log
+        member.wal
         for member in cluster.counted
-        if member is not holder and member.name not in cluster.seen.excluded and isinstance(member.log, LogEvidence)
+        if member is not holder and member.name not in cluster.seen.excluded and member.wal
     ]
     best = max((other.last for other in others), default=(0, 0))
     ends = max([log.last_index, *(run.last for run in log.unreadable)])
@@ -82,8 +82,8 @@ def _ending_at(member: MemberEvidence, last: int) -> MemberEvidence:
         unreadable=within(log.unreadable, 0, last),
         voter_sets=tuple(voter_set for voter_set in log.voter_sets if voter_set.index <= last),
     )
-    if isinstance(tail, Tail) and tail.to_index > last and isinstance(member.db, DbEvidence):
-        revision = point_on(tail, member.db, last).revision
+    if isinstance(tail, Tail) and tail.to_index > last and member.readable_db:
+        revision = point_on(tail, member.readable_db, last).revision
         tail = replace(
             tail, to_index=last, to_term=runs[-1].term, revision=revision, writes=within(tail.writes, 0, last)
         )

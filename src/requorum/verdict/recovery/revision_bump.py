@@ -2,7 +2,6 @@
 
 from dataclasses import replace
 
-from requorum.evidence.model import LogEvidence
 from requorum.evidence.revision_bumps import LEAST_BUMP
 from requorum.verdict.cluster.identity import member_id
 from requorum.verdict.cluster.view import Electorate
@@ -16,7 +15,7 @@ def bump_for(loss: Loss, index: int, newest: Newest, cluster: Electorate) -> int
     """What to add to the revision so that none that was ever given out is given out again: nothing when it goes on."""
     if loss.proven_none:
         return 0
-    read = {member_id(member) for member in cluster.counted if isinstance(member.log, LogEvidence)}
+    read = {member_id(member) for member in cluster.counted if member.wal}
     if not loss.known or not cluster.voters or set(cluster.voters) - read:
         return BLIND_BUMP
     aside = (*newest.aside, *newest.beside)

@@ -3,7 +3,7 @@
 from dataclasses import replace
 
 from requorum.evidence import revision_bumps
-from requorum.evidence.model import NOTHING, Checked, Comparison, DbEvidence, MemberConfig, SnapshotEvidence, Survey
+from requorum.evidence.model import NOTHING, Comparison, DbEvidence, SnapshotEvidence, Survey
 from requorum.verdict.cluster.view import Electorate
 from requorum.verdict.codes import Reason
 from requorum.verdict.explain import rolled_back
@@ -105,9 +105,9 @@ def _unconfirmed(db: DbEvidence, survey: Survey, cluster: Electorate, newest: Ne
     forgotten its vote can elect a second one.
     """
     applied = [
-        member.db.revision
+        member.readable_db.revision
         for member in cluster.counted
-        if isinstance(member.db, DbEvidence) and member.db.sound and member.name not in cluster.diverged
+        if member.readable_db and member.readable_db.sound and member.name not in cluster.diverged
     ]
     if not survey.verified or newest.log is None or db.revision <= max(applied, default=1):
         return ""
@@ -117,7 +117,7 @@ def _unconfirmed(db: DbEvidence, survey: Survey, cluster: Electorate, newest: Ne
 def _may_be_torn(snapshot: SnapshotEvidence, db: DbEvidence, survey: Survey, cluster: Electorate) -> bool:
     """Whether a db was copied by somebody, nobody knows when: pages of different moments may make a whole tree that lacks most of
     the records. Not one that was found where a stopped member left it, nor one that holds what a disk does."""
-    sealed = isinstance(db.checked, Checked) and db.checked.trailer
+    sealed = db.status is not None and db.status.trailer
     compared = any(comparison.agreed for comparison in _held_against(snapshot, survey, cluster))
     return survey.verified and not sealed and not snapshot.found and not compared
 
@@ -186,7 +186,7 @@ def _usable(
             )
         )
         return None
-    whole = isinstance(db.checked, Checked) and not db.checked.gaps
+    whole = db.status is not None and not db.status.gaps
     if whole and {fault.kind for fault in db.faults} == {"trailer"}:
         findings.append(Finding(code="snapshot-bad-checksum", level="danger", subject=snapshot.path, text=BROKEN_SEAL))
     elif not db.sound:
@@ -223,7 +223,7 @@ def _of_snapshot(snapshot: SnapshotEvidence, db: DbEvidence, loss: Loss, bump: i
         to_term=db.term,
         revision=db.revision,
         revision_exact=True,
-        saved_snapshot=isinstance(db.checked, Checked) and db.checked.trailer,
+        saved_snapshot=db.status is not None and db.status.trailer,
         loss=loss,
         bump=bump,
         alarms=db.alarms,
@@ -258,9 +258,9 @@ def known_peers(survey: Survey, cluster: Electorate) -> set[str]:
     """The peer URLs of this cluster, from its configurations and its dbs."""
     urls: set[str] = set()
     for member in survey.members:
-        if isinstance(member.config, MemberConfig):
-            urls |= set(member.config.peer_urls)
+        if member.known_config:
+            urls |= set(member.known_config.peer_urls)
     for member in cluster.counted:
-        if isinstance(member.db, DbEvidence):
-            urls |= {url for peer in member.db.peers for url in peer.peer_urls}
+        if member.readable_db:
+            urls |= {url for peer in member.readable_db.peers for url in peer.peer_urls}
     return urls

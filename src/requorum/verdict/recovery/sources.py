@@ -3,7 +3,7 @@
 from collections.abc import Mapping
 from dataclasses import replace
 
-from requorum.evidence.model import DbEvidence, LogEvidence, MemberEvidence, MergedLog, Survey, Tail
+from requorum.evidence.model import DbEvidence, MemberEvidence, MergedLog, Survey, Tail
 from requorum.verdict.cluster.view import Electorate
 from requorum.verdict.codes import Doubt, Reason, text_of
 from requorum.verdict.loss.baseline import Newest, Point, loss_of, point_on, shared_to
@@ -74,7 +74,7 @@ def ranked(
             Reason("db-contradicted", f"its db contradicts what is checked: {cluster.claims.refuted[member.name]}"),
         )
         for member in cluster.counted
-        if member.name in cluster.claims.refuted and isinstance(member.db, DbEvidence)
+        if member.name in cluster.claims.refuted and member.readable_db
     ]
     sources.sort(key=lambda source: _rank(source, source.member in cluster.claims.contradicted))
     if newest.apart:
@@ -180,7 +180,7 @@ def _of_member(member: MemberEvidence, newest: Newest, cluster: Electorate) -> l
         bare,
         id=f"{member.name}: db + own log",
         kind="own log",
-        wal_dir=member.log.wal_dir if isinstance(member.log, LogEvidence) else member.wal_dir,
+        wal_dir=member.wal.wal_dir if member.wal else member.wal_dir,
         from_index=tail.from_index,
         to_index=tail.to_index,
         to_term=tail.to_term,
@@ -220,7 +220,7 @@ def _of_merged(merged: MergedLog, newest: Newest, cluster: Electorate) -> Source
     tail = merged.tail
     base = next((member for member in (*cluster.counted, *cluster.removed) if member.name == merged.base), None)
     lies = base or next(member for member in cluster.counted if member.name == merged.follows)
-    db = base.db if base is not None and isinstance(base.db, DbEvidence) else None
+    db = base.readable_db if base is not None and base.readable_db else None
     end = Point(index=tail.to_index, revision=tail.revision, doubts=tail.doubts, least=db.revision if db else 0)
     loss = loss_of(end, tail.to_index, newest)
     doubtful = [piece for piece in merged.pieces if not piece.proven]

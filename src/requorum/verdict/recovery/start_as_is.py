@@ -18,13 +18,8 @@ from collections.abc import Sequence
 
 from requorum.evidence.codes import LogRefusalCode
 from requorum.evidence.model import (
-    DbEvidence,
-    Footing,
-    LogEvidence,
     MemberEvidence,
-    Place,
     Survey,
-    Tail,
     Unknown,
     VoterSet,
 )
@@ -67,7 +62,7 @@ def start_as_is(survey: Survey, cluster: Electorate, newest: Newest) -> tuple[St
         return None, Reason(
             "no-member-fit", "no member can start: " + "; ".join(f"{member.member}: {member.why}" for member in left)
         )
-    with_logs = [member for member in cluster.counted if isinstance(member.log, LogEvidence)]
+    with_logs = [member for member in cluster.counted if member.wal]
     if not cluster.voters or not with_logs:
         return None, Reason("no-voter-set", "no log tells who votes")
     for voter_set in (*cluster.voter_sets, *_ahead(fit, cluster)):
@@ -115,7 +110,7 @@ def start_as_is(survey: Survey, cluster: Electorate, newest: Newest) -> tuple[St
         )
     if learner := _only_a_learner_holds(fit, cluster):
         return None, learner
-    seen = [member.log.commit for member in with_logs if isinstance(member.log, LogEvidence)]
+    seen = [member.wal.commit for member in with_logs if member.wal]
     seen += [known_commit(member) for member in cluster.counted if member.name not in cluster.diverged]
     seen += [index_counted(member, cluster) for member in cluster.counted]
     if max(seen) > best[1]:
@@ -155,11 +150,7 @@ def _ahead(fit: Sequence[MemberEvidence], cluster: Electorate) -> list[VoterSet]
     ends no history, so its last changes are not the cluster's."""
     last = cluster.voter_sets[-1]
     return [
-        voter_set
-        for member in fit
-        if isinstance(member.log, LogEvidence)
-        for voter_set in member.log.voter_sets
-        if voter_set.index > last.index
+        voter_set for member in fit if member.wal for voter_set in member.wal.voter_sets if voter_set.index > last.index
     ]
 
 
@@ -184,14 +175,14 @@ def _only_a_learner_holds(fit: Sequence[MemberEvidence], cluster: Electorate) ->
 
 def _still_learns(member: MemberEvidence) -> bool:
     """Whether a member does not know yet that it was promoted: it stands for no election before it does."""
-    if not isinstance(member.log, LogEvidence):
+    if member.wal is None:
         return False
-    known = [one for one in member.log.voter_sets if one.index <= member.log.commit]
+    known = [one for one in member.wal.voter_sets if one.index <= member.wal.commit]
     return bool(known) and member_id(member) in known[-1].learners
 
 
 def _last(member: MemberEvidence) -> tuple[int, int]:
-    return member.log.last if isinstance(member.log, LogEvidence) else (0, 0)
+    return member.wal.last if member.wal else (0, 0)
 
 
 def _ranked(fit: list[MemberEvidence], cluster: Electorate) -> list[MemberEvidence]:
@@ -227,8 +218,8 @@ def _least_revision(first: list[MemberEvidence], cluster: Electorate) -> int:
     a majority, so at least as high as the lowest that a majority reaches."""
     lowest = sorted(_last(member) for member in first)[majority(len(cluster.voters)) - 1]
     electable = [member for member in first if _last(member) >= lowest]
-    dbs = [member.db.revision for member in electable if isinstance(member.db, DbEvidence)]
-    known = [member.tail.revision for member in electable if isinstance(member.tail, Tail) and not member.tail.doubts]
+    dbs = [member.readable_db.revision for member in electable if member.readable_db]
+    known = [member.replay.revision for member in electable if member.replay and not member.replay.doubts]
     return min(known) if len(known) == len(electable) else min(dbs)
 
 
@@ -238,8 +229,8 @@ def why_not_here(member: MemberEvidence, cluster: Electorate) -> Unfit | None:
         return Reason("copied-disk", cluster.who.copies[member.name])
     if cluster.voter_sets and member_id(member) not in (*cluster.voters, *cluster.voter_sets[-1].learners, 0):
         return Reason("member-removed", "the log removes it from the cluster: it would stop by itself")
-    if isinstance(member.log, LogEvidence) and member.log.voter_sets:
-        known = [one for one in member.log.voter_sets if one.index <= member.log.commit]
+    if member.wal and member.wal.voter_sets:
+        known = [one for one in member.wal.voter_sets if one.index <= member.wal.commit]
         if known and member_id(member) not in (*known[-1].voters, *known[-1].learners):
             return Reason("member-removed", "it knows that it was removed from the cluster: it would stop by itself")
     if member.name in cluster.claims.refuted:
@@ -257,9 +248,9 @@ def why_not(member: MemberEvidence) -> str:
 
 def unfit(member: MemberEvidence) -> Unfit | None:
     """Return why the member's own files forbid starting it, or None if they do not."""
-    supervised = not isinstance(member.deployment, Unknown)  # a copied data dir may lie anywhere
-    if supervised and isinstance(member.place, Place) and member.place.read_only:
-        return Reason("read-only", member.place.obstacle or "its file system is read-only")
+    supervised = member.known_deployment is not None  # a copied data dir may lie anywhere
+    if supervised and member.layout and member.layout.read_only:
+        return Reason("read-only", member.layout.obstacle or "its file system is read-only")
     if isinstance(member.log, Unknown):
         return Reason("wal-unreadable", f"its log cannot be read: {member.log.unknown}")
     if isinstance(member.db, Unknown):
@@ -272,11 +263,11 @@ def unfit(member: MemberEvidence) -> Unfit | None:
         code = member.log.refusal_codes[0] if member.log.refusal_codes else "unspecified"
         return Reason(_OF_REFUSAL.get(code, "wal-refused"), member.log.refusals[0])
     lag = member.db.consistent_index - member.db.applied_index
-    told = isinstance(member.db.footing, Footing) and member.db.footing.kind in ("moved", "unclear", "refuted")
-    if isinstance(member.db.footing, Footing) and told and not 0 < lag <= DRIFT:
+    told = member.db.alignment is not None and member.db.alignment.kind in ("moved", "unclear", "refuted")
+    if member.db.alignment and told and not 0 < lag <= DRIFT:
         return Reason(
             "index-mismatch",
-            f"its index {member.db.consistent_index} is not where its data ends: {member.db.footing.why}",
+            f"its index {member.db.consistent_index} is not where its data ends: {member.db.alignment.why}",
         )
     if member.db.applied_index != member.db.consistent_index:
         return Reason(

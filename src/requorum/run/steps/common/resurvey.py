@@ -10,8 +10,7 @@ from pathlib import Path
 
 from requorum.errors import Refused, RequorumError, Unreachable
 from requorum.etcd.binaries import Binaries
-from requorum.evidence.leftovers import Around
-from requorum.evidence.model import MemberEvidence, Place, Survey
+from requorum.evidence.model import MemberEvidence, Survey
 from requorum.hosts.connection import Connections
 from requorum.inventory.inventory import Host, Inventory
 from requorum.procedures import effective_plan, names
@@ -178,8 +177,8 @@ def only_reading(survey: Survey, names: Sequence[str]) -> Survey:
     return replace(
         survey,
         members=tuple(
-            replace(member, place=replace(member.place, read_only=True, obstacle=member.place.obstacle or said))
-            if member.name in names and isinstance(member.place, Place)
+            replace(member, place=replace(member.layout, read_only=True, obstacle=member.layout.obstacle or said))
+            if member.name in names and member.layout
             else member
             for member in survey.members
         ),
@@ -188,10 +187,10 @@ def only_reading(survey: Survey, names: Sequence[str]) -> Survey:
 
 def _without_own(member: MemberEvidence, run: str) -> MemberEvidence:
     """A member without what this very run has made beside its data: that is no news, and no danger."""
-    if not isinstance(member.around, Around):
+    if member.leftovers is None:
         return member
-    runs = tuple(other for other in member.around.runs if other.run != run)
-    return replace(member, around=replace(member.around, runs=runs))
+    runs = tuple(other for other in member.leftovers.runs if other.run != run)
+    return replace(member, around=replace(member.leftovers, runs=runs))
 
 
 def another_to_the_letter(agreed: Plan, now: Plan) -> str:

@@ -3,7 +3,7 @@
 from pathlib import Path
 
 from requorum.errors import RequorumError
-from requorum.evidence.model import SHUTDOWN, Checked, DbEvidence
+from requorum.evidence.model import SHUTDOWN, DbEvidence
 from requorum.hosts.system import files
 from requorum.procedures.model import Plan, PlanMember
 from requorum.procedures.shutdown import SNAPSHOTS_KEPT
@@ -57,7 +57,7 @@ def _everywhere(context: Context) -> Outcome:
     result = Outcome(
         done=tuple(f"{member.host}:{copy}" for member, copy in copies),
     )
-    if isinstance(db.checked, Checked):
+    if db.status:
         return result
     text = f"the snapshot was not read in full on {owner.host}"
     return add_warnings(result, Reason(code="snapshot-not-verified", subject=owner.host, text=text))
