@@ -21,7 +21,7 @@ from lab import apiserver, benchmemory, benchpower, nodeobjects
 from lab.apiserver import LEASES, NODES, ApiServer
 from lab.programs import LabError, path_of_operator, run
 from requorum.evidence.model import SHUTDOWN, STARTUP
-from requorum.hosts.parallel import at_once
+from requorum.hosts.parallel import parallel_map
 
 CLIENTS = 8
 POLL_SECONDS = 0.1
@@ -36,7 +36,7 @@ def measure(count: int, etcd_dir: Path) -> dict[str, Any]:
         apiserver.running(Path(folder), etcd_dir) as server,
     ):
         names = [nodeobjects.name_of(number) for number in range(count)]
-        at_once(lambda number: _register(server, number), range(count), limit=CLIENTS)
+        parallel_map(lambda number: _register(server, number), range(count), limit=CLIENTS)
         node_bytes = len(json.dumps(server.request("GET", f"{NODES}/{names[0]}"), separators=(",", ":")))
         confirm = run(
             [*_argv(server, "shutdown"), "--dry-run", "--output=name"], env=_env(server), seconds=600
@@ -164,4 +164,4 @@ def _start_server(server: ApiServer, startup: _Command, names: list[str]) -> Non
     if startup.wait_for("prove-return"):
         server.start()
         while not startup.ended.wait(HEARTBEAT_SECONDS):
-            at_once(renew, names, limit=CLIENTS)
+            parallel_map(renew, names, limit=CLIENTS)

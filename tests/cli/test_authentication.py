@@ -332,7 +332,9 @@ def test_python_api(make, tmp_path, monkeypatch):
     live = make(size=1)
     for password, levels in ((PASSWORD, []), ("", ["warning"]), ("wrong", ["danger"])):
         auth = operations.credentials.EtcdAuth(password=password)
-        with operations.hosts.opened(operations.hosts.Where(inventory_path=live.inventory, etcd_auth=auth)) as world:
+        with operations.hosts.opened(
+            operations.hosts.HostSelection(inventory_path=live.inventory, etcd_auth=auth)
+        ) as world:
             assert bool(operations.check.check(world).proof) == (not levels)
             findings = operations.ready.check_ready(world).findings
             assert [finding.level for finding in findings if finding.code == "auth-enabled"] == levels

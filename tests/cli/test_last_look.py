@@ -15,7 +15,7 @@ from requorum.etcdfiles import datadir
 from requorum.etcdfiles.mvcc import dbfile
 from requorum.etcdfiles.wal import scan, waldir
 from requorum.evidence import codec
-from requorum.hosts.connection import Connections, Here
+from requorum.hosts.connection import Connections, LocalConnection
 from requorum.hosts.ssh.address import HERE
 from requorum.procedures.model import Plan
 from requorum.rehearsal import cluster, damage
@@ -396,7 +396,7 @@ class TestTheRecordsOfEveryDisk:
     def test_one_that_holds_something_else(self, three: Cluster) -> None:
         """One value is another: which member, and where, is told; nothing is told where a compaction explains it."""
         dbs = {
-            member.name: audit.Db(name=member.name, host=Here(), path=str(member.data_dir / DB))
+            member.name: audit.Db(name=member.name, host=LocalConnection(), path=str(member.data_dir / DB))
             for member in three.members
         }
         lowest = min(three.members, key=lambda member: dbfile.read_facts(dbs[member.name].path).revision)
@@ -413,7 +413,7 @@ class TestTheRecordsOfEveryDisk:
     def test_what_was_read_ahead(self, three: Cluster) -> None:
         """It is read again only where it was written to since, or the built db ends at a revision that nobody foresaw."""
         built, same, other = (
-            audit.Db(name=member.name, host=Here(), path=str(member.data_dir / DB))
+            audit.Db(name=member.name, host=LocalConnection(), path=str(member.data_dir / DB))
             for member in sorted(
                 three.members, key=lambda member: -dbfile.read_facts(str(member.data_dir / DB)).revision
             )
@@ -440,8 +440,8 @@ class TestTheRecordsOfEveryDisk:
         one.call("/v3/kv/compaction", revision=one.revision() - 10, physical=True)
         one.call("/v3/kv/put", key=b64("/again/0"), value=b64("later"))
         one.kill()
-        before = audit.Db(name="before", host=Here(), path=str(one.root / "before.db"))
-        after = audit.Db(name="after", host=Here(), path=str(one.db))
+        before = audit.Db(name="before", host=LocalConnection(), path=str(one.root / "before.db"))
+        after = audit.Db(name="after", host=LocalConnection(), path=str(one.db))
         assert audit.audit(after, [before]) == audit.Audit(agree=("before",), differ=(), untold=())
         assert audit.audit(before, [after]) == audit.Audit(agree=("after",), differ=(), untold=())
 

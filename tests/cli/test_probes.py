@@ -28,7 +28,7 @@ __all__ = ["make"]
 
 
 def endpoints(live):
-    with operations.hosts.opened(operations.hosts.Where(inventory_path=live.inventory)) as world:
+    with operations.hosts.opened(operations.hosts.HostSelection(inventory_path=live.inventory)) as world:
         return operations.check.serving(world, operations.survey.survey_hosts(world, in_full=False))
 
 

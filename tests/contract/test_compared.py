@@ -8,7 +8,7 @@ import pytest
 from requorum.etcdfiles.bolt import bbolt
 from requorum.etcdfiles.mvcc import dbfile, records
 from requorum.evidence.majority import outvoted
-from requorum.evidence.model import Comparison, DbEvidence, Footing
+from requorum.evidence.model import Comparison, DbEvidence, WalAlignment
 from requorum.rehearsal import cluster, damage, events
 from requorum.rehearsal.gateway import Gateway, b64
 from requorum.survey import gather
@@ -62,7 +62,7 @@ def test_a_db_is_held_against_the_log_of_another(disks: Path, flipped: bool) -> 
     survey = gather.survey_dirs([disks / name / "data" for name in ("m1", "m2")], in_full=True)
     db = survey.members[0].db
     assert isinstance(db, DbEvidence)
-    assert (isinstance(db.footing, Footing) and db.footing.kind == "altered") == flipped
+    assert (isinstance(db.footing, WalAlignment) and db.footing.kind == "altered") == flipped
     assert db.of_its_log == (not flipped)
 
 
@@ -72,7 +72,7 @@ def test_three_dbs_that_all_differ(disks: Path) -> None:
     damage.value_flipped(disks / "m2/data", Random(3))
     survey = gather.survey_dirs([disks / name / "data" for name in NAMES], in_full=True)
     dbs = [member.db for member in survey.members if isinstance(member.db, DbEvidence)]
-    assert [isinstance(db.footing, Footing) and db.footing.kind == "altered" for db in dbs] == [True, True, False]
+    assert [isinstance(db.footing, WalAlignment) and db.footing.kind == "altered" for db in dbs] == [True, True, False]
     assert dbs[2].of_its_log
     verdict = decide(survey)
     assert verdict.kind in ("rebuild", "start as is"), verdict.summary
@@ -99,7 +99,7 @@ def test_what_one_db_alone_holds(disks: Path, flipped: bool) -> None:
     member = next(member for member in survey.members if member.name == ahead)
     assert isinstance(member.db, DbEvidence)
     assert member.db.sound
-    assert (isinstance(member.db.footing, Footing) and member.db.footing.kind == "altered") == flipped
+    assert (isinstance(member.db.footing, WalAlignment) and member.db.footing.kind == "altered") == flipped
     verdict = decide(survey)
     assert not flipped or verdict.start is None or ahead not in verdict.start.members
     assert verdict.sources[0].loss.proven_none

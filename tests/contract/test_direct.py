@@ -10,7 +10,7 @@ import pytest
 
 from requorum.errors import RequorumError
 from requorum.hosts import transfer
-from requorum.hosts.connection import Here
+from requorum.hosts.connection import LocalConnection
 from requorum.hosts.system import files, peer_transfer
 from requorum.hosts.system.peer_transfer import PeerTls
 
@@ -131,10 +131,10 @@ def test_withdrawn_at_once(pki: Path, source: Path) -> None:
 
 def test_what_does_not_come_through_is_named(pki: Path, source: Path, tmp_path: Path) -> None:
     """A copy to two hosts, one of which cannot take it: the other has it, and this one is left to be relayed."""
-    here = Here("m1")
+    here = LocalConnection("m1")
     sender = transfer.Peer(host=here, address=HOST, port=0, tls=tls(pki, "m1"))
-    good = transfer.Peer(host=Here("m2"), address=HOST, port=0, tls=tls(pki, "m2"))
-    bad = transfer.Peer(host=Here("m3"), address=HOST, port=0, tls=tls(pki, "stranger"))
+    good = transfer.Peer(host=LocalConnection("m2"), address=HOST, port=0, tls=tls(pki, "m2"))
+    bad = transfer.Peer(host=LocalConnection("m3"), address=HOST, port=0, tls=tls(pki, "stranger"))
     targets = [(good, str(tmp_path / "good")), (bad, str(tmp_path / "bad"))]
     told: list[tuple[str, int, int]] = []
     failed = transfer.straight(sender, str(source), targets, files.sha256_of(source), lambda *what: told.append(what))

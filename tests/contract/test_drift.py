@@ -14,8 +14,8 @@ from requorum.etcd import binaries
 from requorum.etcdfiles.mvcc import dbfile
 from requorum.etcdfiles.replay import requests, simulate
 from requorum.etcdfiles.wal import waldir
-from requorum.evidence.model import DbEvidence, LogEvidence, MemberEvidence, Survey, Tail
-from requorum.hosts.connection import Here
+from requorum.evidence.model import DbEvidence, LogEvidence, MemberEvidence, ReplayResult, Survey
+from requorum.hosts.connection import LocalConnection
 from requorum.rehearsal import cluster
 from requorum.rehearsal.gateway import Gateway, b64
 from requorum.survey import gather
@@ -37,7 +37,7 @@ def raise_index(data_dir: Path, by: int) -> None:
 
 def member(root: Path, name: str) -> MemberEvidence:
     """One member of the crashed cluster, read in full."""
-    return gather.read_dir(Here(), str(root / name / "data"), name, wal_dir="", in_full=True)
+    return gather.read_dir(LocalConnection(), str(root / name / "data"), name, wal_dir="", in_full=True)
 
 
 def drifted(root: Path, name: str) -> bool:
@@ -52,7 +52,7 @@ def lagging(root: Path) -> str:
 
     def lag(name: str) -> int:
         found = member(root, name)
-        assert isinstance(found.tail, Tail)
+        assert isinstance(found.tail, ReplayResult)
         return found.tail.to_index - found.tail.from_index
 
     best = max((name for name in ("m1", "m2", "m3") if not drifted(root, name)), key=lag)
@@ -65,11 +65,11 @@ def test_the_replay_begins_where_the_data_ends(disks: Path, etcd_dir: Path, tmp_
     """The missing writes are found, counted, and brought back by the replay; a start as is would lose them for good."""
     name = lagging(disks)
     before = member(disks, name)
-    assert isinstance(before.tail, Tail)
+    assert isinstance(before.tail, ReplayResult)
     indexes = [index for run in before.tail.writes for index in range(run.first, run.last + 1)]
     raise_index(disks / name / "data", indexes[writes - 1] - before.tail.from_index)
     after = member(disks, name)
-    assert isinstance(after.tail, Tail)
+    assert isinstance(after.tail, ReplayResult)
     assert isinstance(after.db, DbEvidence)
     assert isinstance(after.log, LogEvidence)
     assert after.db.consistent_index == indexes[writes - 1]
@@ -124,13 +124,13 @@ def test_guarded_writes_alone_lie_between(etcd_dir: Path, tmp_path: Path) -> Non
         cluster.kill_at_once(running)
     finally:
         cluster.end_all_below(tmp_path)
-    before = gather.read_dir(Here(), str(one.data_dir), "m1", wal_dir="", in_full=True)
+    before = gather.read_dir(LocalConnection(), str(one.data_dir), "m1", wal_dir="", in_full=True)
     assert isinstance(before.db, DbEvidence)
     assert isinstance(before.log, LogEvidence)
     assert before.db.revision == revision
     raise_index(one.data_dir, before.log.last_index - before.db.consistent_index)
-    after = gather.read_dir(Here(), str(one.data_dir), "m1", wal_dir="", in_full=True)
-    assert isinstance(after.tail, Tail)
+    after = gather.read_dir(LocalConnection(), str(one.data_dir), "m1", wal_dir="", in_full=True)
+    assert isinstance(after.tail, ReplayResult)
     assert after.tail.revision == revision + 80, "the index says that nothing is missing"
     assert "etcd#13766" in why_not(after)
 

@@ -12,8 +12,8 @@ from requorum.etcdfiles.bolt import bbolt
 from requorum.etcdfiles.mvcc import dbfile
 from requorum.etcdfiles.replay import alignment
 from requorum.etcdfiles.wal import chain, waldir
-from requorum.evidence.model import DbEvidence, Footing, MemberEvidence, Survey, Tail
-from requorum.hosts.connection import Here
+from requorum.evidence.model import DbEvidence, MemberEvidence, ReplayResult, Survey, WalAlignment
+from requorum.hosts.connection import LocalConnection
 from requorum.hosts.system import commands
 from requorum.rehearsal import cluster
 from requorum.rehearsal.gateway import Gateway, b64
@@ -27,7 +27,7 @@ BITS = (*range(24), 31, 32, 40, 47, 55, 63)
 
 def member(root: Path, name: str) -> MemberEvidence:
     """One member of the crashed cluster, read in full."""
-    return gather.read_dir(Here(), str(root / name / "data"), name, wal_dir="", in_full=True)
+    return gather.read_dir(LocalConnection(), str(root / name / "data"), name, wal_dir="", in_full=True)
 
 
 def db_of(one: MemberEvidence) -> DbEvidence:
@@ -66,18 +66,18 @@ def test_every_bit_of_the_index(disks: Path) -> None:
     others = [member(disks, name) for name in ("m2", "m3")]
     before = member(disks, "m1")
     true = db_of(before).applied_index
-    assert isinstance(before.tail, Tail)
+    assert isinstance(before.tail, ReplayResult)
     refuted = 0
     for bit in BITS:
         set_index(disks / "m1" / "data", true ^ (1 << bit))
         flipped = member(disks, "m1")
         db = db_of(flipped)
-        if isinstance(db.footing, Footing) and db.footing.kind == "unclear":
+        if isinstance(db.footing, WalAlignment) and db.footing.kind == "unclear":
             refuted += 1
             continue
-        assert isinstance(flipped.tail, Tail), bit
+        assert isinstance(flipped.tail, ReplayResult), bit
         assert flipped.tail.revision == before.tail.revision, bit
-        moved = isinstance(db.footing, Footing) and db.footing.kind == "moved"
+        moved = isinstance(db.footing, WalAlignment) and db.footing.kind == "moved"
         refuted += moved
         verdict = decide(survey([flipped, *others]))
         if verdict.kind != model.START_AS_IS:  # etcd left another one without some of its data (adr 5)
@@ -96,13 +96,13 @@ def test_an_index_beyond_more_than_is_looked_at(disks: Path, monkeypatch: pytest
     """All records that are looked at might have come behind the log's end, by that index: they are found in it all the same."""
     monkeypatch.setattr(alignment, "DEEPEST", 64)  # of these few hundred revisions, as 4096 of thousands
     before = member(disks, "m1")
-    assert isinstance(before.tail, Tail)
+    assert isinstance(before.tail, ReplayResult)
     true = db_of(before).applied_index
     set_index(disks / "m1" / "data", true | (1 << bit))
     after = member(disks, "m1")
-    assert isinstance(db_of(after).footing, Footing)
+    assert isinstance(db_of(after).footing, WalAlignment)
     assert db_of(after).applied_index <= true
-    assert isinstance(after.tail, Tail)
+    assert isinstance(after.tail, ReplayResult)
     assert after.tail.revision == before.tail.revision
 
 
@@ -136,7 +136,7 @@ def test_a_restored_db_beside_the_old_log(disks: Path, etcd_dir: Path, tmp_path:
     shutil.copy(restored / "member" / "snap" / "db", target)
     one = member(disks, "m1")
     db = db_of(one)
-    assert isinstance(db.footing, Footing)
+    assert isinstance(db.footing, WalAlignment)
     verdict = decide(survey([one, member(disks, "m2"), member(disks, "m3")]))
     assert verdict.start is None or "m1" not in verdict.start.members
     if known:
@@ -156,12 +156,12 @@ def test_a_db_without_a_log_beside_the_log_of_another(disks: Path, index: int) -
     dirs = [disks / name / "data" for name in ("m1", "m2")]
     honest = gather.survey_dirs(dirs, in_full=True)
     before = db_of(honest.members[0])
-    assert not isinstance(before.footing, Footing)
+    assert not isinstance(before.footing, WalAlignment)
     best = decide(honest).sources[0]
     set_index(disks / "m1" / "data", before.consistent_index ^ index)
     evidence = gather.survey_dirs(dirs, in_full=True)
     db = db_of(evidence.members[0])
-    assert isinstance(db.footing, Footing)
+    assert isinstance(db.footing, WalAlignment)
     assert db.footing.kind in ("moved", "unclear")
     assert db.applied_index <= before.consistent_index
     if db.footing.kind == "moved":
@@ -207,7 +207,7 @@ def test_an_index_ahead_by_a_guarded_write(etcd_dir: Path, tmp_path: Path, holds
     set_index(tmp_path / "m1", log.last[1])
     evidence = gather.survey_dirs([tmp_path / "m1", tmp_path / "m2"], in_full=True)
     db, best = db_of(evidence.members[0]), decide(evidence).sources[0]
-    assert (isinstance(db.footing, Footing) and db.footing.kind == "moved") == holds, db.footing
+    assert (isinstance(db.footing, WalAlignment) and db.footing.kind == "moved") == holds, db.footing
     assert (db.applied_index < log.last[1]) == holds
     assert best.revision == mods[-1] + holds
 
@@ -223,7 +223,7 @@ def test_a_db_beyond_its_own_log_beside_the_log_of_another(disks: Path, bit: int
         (other / "member/snap/db").unlink()
     honest = gather.survey_dirs(dirs, in_full=True)
     before, best = db_of(honest.members[0]), decide(honest).sources[0]
-    assert isinstance(before.footing, Footing)
+    assert isinstance(before.footing, WalAlignment)
     assert before.footing.kind == "beyond"
     set_index(dirs[0], before.consistent_index ^ (1 << bit))
     flipped = gather.survey_dirs(dirs, in_full=True)
@@ -239,7 +239,7 @@ def test_a_restored_db_beside_a_log_that_lost_its_end(disks: Path) -> None:
     set_index(data_dir, 1)
     evidence = gather.survey_dirs([data_dir], in_full=True)
     db, best = db_of(evidence.members[0]), decide(evidence).sources[0]
-    assert isinstance(db.footing, Footing)
+    assert isinstance(db.footing, WalAlignment)
     assert db.footing.kind == "unclear"
     assert best.revision == db.revision
     assert best.loss.unproven

@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 from requorum.hosts import hook_process
-from requorum.hosts.connection import Here
+from requorum.hosts.connection import LocalConnection
 from requorum.hosts.hook_process import Ended
 from tests.cli.process import wait_until
 from tests.unit.stand_in_host import StandInHost
@@ -24,7 +24,7 @@ def run(request, tmp_path):
             return hook_process.run_here(argv, env, str(tmp_path), seconds, interrupted)
         return hook_process.run_on(host, argv, env, seconds, interrupted)
 
-    host = StandInHost(tmp_path / "host").shell if request.param == "shell" else Here()
+    host = StandInHost(tmp_path / "host").shell if request.param == "shell" else LocalConnection()
     return call
 
 

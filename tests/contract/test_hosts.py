@@ -13,7 +13,7 @@ import pytest
 
 from requorum.etcd import binaries
 from requorum.hosts import transfer
-from requorum.hosts.connection import Connection, Here
+from requorum.hosts.connection import Connection, LocalConnection
 from requorum.hosts.shell.connection import Shell
 from requorum.hosts.shell.root_shells import RootShells
 from requorum.hosts.ssh import client
@@ -33,7 +33,7 @@ def _open(script: str, words: Sequence[str]) -> client.Session:
 @pytest.fixture(params=["python", "shell"])
 def host(request: pytest.FixtureRequest) -> Iterator[Connection]:
     """This machine, called in both ways."""
-    made = Here() if request.param == "python" else Shell("here", _open, RootShells("here", _open))
+    made = LocalConnection() if request.param == "python" else Shell("here", _open, RootShells("here", _open))
     yield made
     made.close()
 
@@ -420,7 +420,7 @@ def test_work_that_a_dropped_connection_left_behind(folder: Path) -> None:
 
 def test_a_program_that_hangs_is_ended_with_its_children(host: Connection, folder: Path) -> None:
     """Those that began a session of their own, too, where there is a Python."""
-    own = "setsid " if isinstance(host, Here) else ""
+    own = "setsid " if isinstance(host, LocalConnection) else ""
     script = f'{own}sleep 987 & echo $! > "$1"; wait'
     with pytest.raises(commands.TimedOut):
         host.call(commands.run, ["sh", "-c", script, "sh", folder / "pid"], seconds=1)
@@ -441,7 +441,9 @@ def test_copies_that_broke_off_at_different_bytes_go_on(folder: Path) -> None:
     targets = [(Shell(name, _open), str(folder / name)) for name in arrived]
     told: list[tuple[str, int]] = []
     digest = files.sha256_of(folder / "source")
-    transfer.copy(Here(), str(folder / "source"), targets, digest, lambda name, done, _: told.append((name, done)))
+    transfer.copy(
+        LocalConnection(), str(folder / "source"), targets, digest, lambda name, done, _: told.append((name, done))
+    )
     assert all((folder / name).read_bytes() == raw for name in arrived)
     assert {name for name, _ in told} == {*arrived}
     assert all(done >= arrived[name] for name, done in told)

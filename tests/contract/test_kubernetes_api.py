@@ -9,7 +9,7 @@ import pytest
 from lab import apiserver, nodeobjects
 from lab.apiserver import NODES
 from requorum.errors import RequorumError
-from requorum.hosts.connection import Here
+from requorum.hosts.connection import LocalConnection
 from requorum.kubernetes import cordons, nodes
 from requorum.kubernetes.kubectl import Kubectl
 from requorum.rehearsal.cluster import free_ports
@@ -37,7 +37,7 @@ def kubectl(server, monkeypatch):
     monkeypatch.setenv("PATH", f"{server.binaries}:{os.environ['PATH']}")
     monkeypatch.setenv("KUBECACHEDIR", str(server.folder / "cache"))
     register(server, 3)
-    return Kubectl(host=Here(), kubeconfig=str(server.kubeconfig))
+    return Kubectl(host=LocalConnection(), kubeconfig=str(server.kubeconfig))
 
 
 def ours(kubectl, recorded=()):
@@ -90,7 +90,7 @@ def test_a_proxy_with_a_path_that_rejects_one_node(server, kubectl, tmp_path):
     with subprocess.Popen(["kubectl", "proxy", *flags], stdout=subprocess.PIPE) as proxy:
         try:
             proxy.stdout.readline()
-            proxied = Kubectl(host=Here(), kubeconfig=str(tmp_path / "config"))
+            proxied = Kubectl(host=LocalConnection(), kubeconfig=str(tmp_path / "config"))
             with pytest.raises(RequorumError, match="Forbidden"):
                 cordons.change(proxied, nodes.listed(proxied), cordon=True)
         finally:

@@ -13,8 +13,8 @@ from requorum.etcdfiles import messages, protowire
 from requorum.etcdfiles.mvcc import dbfile
 from requorum.etcdfiles.replay import v2keys
 from requorum.etcdfiles.wal import waldir, writing
-from requorum.evidence.model import DbEvidence, Footing, LogEvidence, MemberEvidence, Survey
-from requorum.hosts.connection import Here
+from requorum.evidence.model import DbEvidence, LogEvidence, MemberEvidence, Survey, WalAlignment
+from requorum.hosts.connection import LocalConnection
 from requorum.rehearsal import cluster, damage
 from requorum.rehearsal.cluster import Member
 from requorum.rehearsal.gateway import Gateway, NoAnswer, b64
@@ -64,14 +64,14 @@ def write(gateway: Gateway, *keys: str) -> None:
 
 def read(member: Member) -> MemberEvidence:
     """A member read in full, and its db held against its log."""
-    one = gather.read_dir(Here(), str(member.data_dir), member.name, wal_dir="", in_full=True)
-    (held,) = dbs.with_provenance([one], (), lambda _: Here())
+    one = gather.read_dir(LocalConnection(), str(member.data_dir), member.name, wal_dir="", in_full=True)
+    (held,) = dbs.with_provenance([one], (), lambda _: LocalConnection())
     return held
 
 
 def verdict_on(member: MemberEvidence) -> Verdict:
     """The verdict on it alone, with its log put together."""
-    merged = merge.merge([member], lambda _: Here(), in_full=True)
+    merged = merge.merge([member], lambda _: LocalConnection(), in_full=True)
     return decide(
         Survey(cluster="alone", at="2026-01-01T00:00:00+00:00", verified=True, members=(member,), merged=merged)
     )
@@ -80,7 +80,7 @@ def verdict_on(member: MemberEvidence) -> Verdict:
 def footing(member: MemberEvidence) -> str:
     """What ties its db to its log."""
     assert isinstance(member.db, DbEvidence)
-    return member.db.footing.kind if isinstance(member.db.footing, Footing) else ""
+    return member.db.footing.kind if isinstance(member.db.footing, WalAlignment) else ""
 
 
 def test_the_same_written_again_and_again(alone: Callable[[Life], Member]) -> None:
@@ -231,7 +231,7 @@ def test_who_founds_a_cluster_slowly(tmp_path: Path, own: bool, born: int) -> No
         entries=first if own else [],
         state=messages.HardState(2, 0, 1 if own else 0),
     )
-    log = gather.read_dir(Here(), str(tmp_path), "m1", wal_dir="", in_full=True).log
+    log = gather.read_dir(LocalConnection(), str(tmp_path), "m1", wal_dir="", in_full=True).log
     assert isinstance(log, LogEvidence), log
     assert log.born_term == born
 
@@ -270,19 +270,19 @@ def test_a_log_that_etcd_has_repaired(disks: Path) -> None:
     """It ends cleanly now, and no better than before: what was cut off may have been more than the half record that is left."""
     data_dir = disks / "m1/data"
     damage.last_wal_cut_in_a_record(data_dir, Random(1))
-    before = gather.read_dir(Here(), str(data_dir), "m1", wal_dir="", in_full=True).log
+    before = gather.read_dir(LocalConnection(), str(data_dir), "m1", wal_dir="", in_full=True).log
     segment = max((data_dir / "member/wal").glob("*.wal"))
     end = max(
         record.end for record in waldir.records_of(str(segment.parent)) if record.path == str(segment) and record.sound
     )
     shutil.copy(segment, segment.with_name(f"{segment.name}.broken"))
     os.truncate(segment, end)
-    after = gather.read_dir(Here(), str(data_dir), "m1", wal_dir="", in_full=True).log
+    after = gather.read_dir(LocalConnection(), str(data_dir), "m1", wal_dir="", in_full=True).log
     assert isinstance(before, LogEvidence)
     assert isinstance(after, LogEvidence)
     assert (before.end_is_read, after.end_is_read, after.refusals) == (False, False, ())
     assert after.last_index == before.last_index
     segment.with_name(f"{segment.name}.broken").unlink()
-    cleared = gather.read_dir(Here(), str(data_dir), "m1", wal_dir="", in_full=True).log
+    cleared = gather.read_dir(LocalConnection(), str(data_dir), "m1", wal_dir="", in_full=True).log
     assert isinstance(cleared, LogEvidence)
     assert (cleared.end, cleared.end_is_read, cleared.refusals) == ("short", False, ())

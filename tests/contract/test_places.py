@@ -7,8 +7,8 @@ from pathlib import Path
 import pytest
 
 from requorum.etcdfiles import datadir
-from requorum.evidence.model import Place
-from requorum.hosts.connection import Connection, Here
+from requorum.evidence.model import DiskLayout
+from requorum.hosts.connection import Connection, LocalConnection
 from requorum.hosts.shell.connection import Shell
 from requorum.hosts.system import mounts
 from requorum.survey.member import shell_fallback
@@ -25,7 +25,7 @@ SEGMENT = "0000000000000000-0000000000000000"
 @pytest.fixture(params=["python", "shell"])
 def host(request: pytest.FixtureRequest) -> Connection:
     """This machine, called in both ways."""
-    return Here() if request.param == "python" else Shell("here", _open)
+    return LocalConnection() if request.param == "python" else Shell("here", _open)
 
 
 @pytest.fixture
@@ -48,9 +48,9 @@ def _mount(*words: str | Path) -> None:
     subprocess.run(["mount", *words], check=True, timeout=10)
 
 
-def _place(host: Connection, root: Path) -> Place:
+def _place(host: Connection, root: Path) -> DiskLayout:
     place = host.call(disk_layout.read_place, datadir.layout_of(str(root / "data")))
-    assert isinstance(place, Place)
+    assert isinstance(place, DiskLayout)
     return place
 
 
@@ -158,7 +158,7 @@ def test_a_file_that_may_not_be_changed(root: Path) -> None:
         path = root / "data" / name
         subprocess.run(["chattr", "+i", path], check=True, timeout=10)
         try:
-            assert ("chattr" in _place(Here(), root).remedy) is named
+            assert ("chattr" in _place(LocalConnection(), root).remedy) is named
         finally:
             subprocess.run(["chattr", "-i", path], check=True, timeout=10)
 

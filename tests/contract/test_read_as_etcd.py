@@ -14,7 +14,7 @@ from requorum.deployments import configfile, settings
 from requorum.deployments.systemd import unitsettings
 from requorum.deployments.systemd.values import SystemdDeployment
 from requorum.errors import RequorumError
-from requorum.hosts.connection import Here
+from requorum.hosts.connection import LocalConnection
 from tests.fixtures import hostfiles
 
 pytestmark = [pytest.mark.etcd, pytest.mark.timeout(900)]
@@ -53,7 +53,7 @@ def by_etcd(etcd, words, variables):
 def by_requorum(words, variables):
     unit = SystemdDeployment(unit="etcd.service", argv=("etcd", *words), environment=tuple(variables.items()))
     try:
-        config = unitsettings.read_config(Here(), unit)
+        config = unitsettings.read_config(LocalConnection(), unit)
     except RequorumError:
         return None
     hazards = {hazard.kind for hazard in config.hazards}

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from requorum.hosts.connection import Connection, Here
+from requorum.hosts.connection import Connection, LocalConnection
 from requorum.hosts.shell.connection import Shell
 from requorum.hosts.ssh import client
 from requorum.hosts.system import cleanup
@@ -32,7 +32,7 @@ def _open(script: str, words: Sequence[str]) -> client.Session:
 @pytest.fixture(params=["python", "shell"])
 def host(request: pytest.FixtureRequest) -> Connection:
     """This machine, called in both ways."""
-    return Here() if request.param == "python" else Shell("here", _open)
+    return LocalConnection() if request.param == "python" else Shell("here", _open)
 
 
 @pytest.fixture

@@ -5,7 +5,7 @@ import shutil
 
 import pytest
 
-from requorum.hosts.connection import Here
+from requorum.hosts.connection import LocalConnection
 from requorum.hosts.shell.connection import Shell
 from requorum.survey.readers import data_dir as reader
 
@@ -30,7 +30,7 @@ def codes(connection, data_dir):
 )
 def test_both_ways_agree(disks, harm, expected):
     harm(disks / "m1/data/member")
-    assert codes(Here(), disks / "m1/data") == expected
+    assert codes(LocalConnection(), disks / "m1/data") == expected
     assert codes(Shell("m1", _open), disks / "m1/data") == expected
 
 

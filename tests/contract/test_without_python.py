@@ -10,8 +10,8 @@ import pytest
 
 from requorum.deployments import hostfile
 from requorum.etcdfiles.wal import waldir
-from requorum.evidence.model import LogEvidence, MemberEvidence, Piece
-from requorum.hosts.connection import Connection, Here
+from requorum.evidence.model import LogEvidence, MemberEvidence, WalSlice
+from requorum.hosts.connection import Connection, LocalConnection
 from requorum.hosts.shell.connection import Shell
 from requorum.hosts.system import files
 from requorum.survey import gather
@@ -25,7 +25,9 @@ NAMES = ("m1", "m2", "m3")
 
 def members(disks: Path, bare: tuple[str, ...]) -> tuple[list[MemberEvidence], dict[str, Connection]]:
     """The disks as a survey reads them, some over plain shell."""
-    connections: dict[str, Connection] = {name: Shell(name, _open) if name in bare else Here() for name in NAMES}
+    connections: dict[str, Connection] = {
+        name: Shell(name, _open) if name in bare else LocalConnection() for name in NAMES
+    }
     read = [
         gather.read_dir(connections[name], str(disks / name / "data"), name, wal_dir="", in_full=True) for name in NAMES
     ]
@@ -72,7 +74,7 @@ def told(disks: Path, segment: Path, bare: tuple[str, ...]) -> tuple[object, ...
     assert isinstance(own, LogEvidence)
     assert own.wal_dir == f"{segment}.broken"
     assert wals.forks(read, lambda member: connections[member.name]) == ()
-    piece = Piece(member="m2", first=own.last_index - 5, last=own.last_index, why="")
+    piece = WalSlice(member="m2", first=own.last_index - 5, last=own.last_index, why="")
     entries = [*merge.fetch([piece], lambda name: (connections[name], own.wal_dir))]
     return own.runs, own.last_index, own.commit, own.refusals, entries
 

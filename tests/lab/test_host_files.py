@@ -15,7 +15,7 @@ from requorum.deployments import envfile, hostfile, kubeletconfig, manifest
 from requorum.deployments.container import envlist
 from requorum.deployments.systemd import exec_line, unitfile
 from requorum.errors import RequorumError
-from requorum.hosts.connection import Here
+from requorum.hosts.connection import LocalConnection
 from requorum.hosts.system import systemd
 from tests.fixtures import hostfiles
 
@@ -101,7 +101,7 @@ def compare_units(world, count):
             f"generated{number}.service", block.replace("/etc/systemd", str(local(world, "/etc/systemd")))
         )
         variables = unitfile.without_unset(dict(unit.environment), unit.unset)
-        own = unless_rejected(unitfile.command, unit, unitfile.lines_of(Here(), unit))
+        own = unless_rejected(unitfile.command, unit, unitfile.lines_of(LocalConnection(), unit))
         ours.append(
             own and ((exec_line.expanded(own.words, variables) if own.expands else list(own.words))[1:], variables)
         )
@@ -164,7 +164,7 @@ def compare_kubelet_configs(world, count):
         for name, raw in inputs[-1].items():
             write(world, f"{WORK}/{number}/{name}", raw)
         folder = local(world, f"{WORK}/{number}")
-        config = unless_rejected(kubeletconfig.read, Here(), f"{folder}/main", f"{folder}/d")
+        config = unless_rejected(kubeletconfig.read, LocalConnection(), f"{folder}/main", f"{folder}/d")
         ours.append(config and compared(config))
     flags = f"--config {WORK}/$n/main --config-dir {WORK}/$n/d --cert-dir {WORK}/pki --lock-file /nonexistent/lock"
     for out in outputs(world, count, f"kubelet {flags} -v5 --logging-format json 2>&1"):

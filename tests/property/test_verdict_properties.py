@@ -24,24 +24,24 @@ from requorum.errors import RequorumError
 from requorum.evidence import codec
 from requorum.evidence.merge_plan import Route, routes
 from requorum.evidence.model import (
-    Checked,
     DbEvidence,
+    DbStatus,
+    DiskLayout,
     Fault,
+    IndexRange,
     LogEvidence,
     MemberConfig,
     MemberEvidence,
     MergedLog,
     Peer,
-    Piece,
-    Place,
     ProcessDeployment,
     ProcessEvidence,
-    Run,
+    ReplayResult,
     Survey,
-    Tail,
-    TermRun,
+    TermRange,
     Unknown,
     VoterSet,
+    WalSlice,
 )
 from requorum.procedures.model import Plan
 from requorum.procedures.recover import make_plan
@@ -185,7 +185,7 @@ class Wrecked:
         return self.lost_by(self.raft.voters[int(source.member[1:]) - 1].log[: source.to_index])
 
 
-def replayed(raft: Raft, base: str, from_index: int, pieces: Sequence[Piece]) -> list[Entry]:
+def replayed(raft: Raft, base: str, from_index: int, pieces: Sequence[WalSlice]) -> list[Entry]:
     """What a db and the pieces of other members' logs come to."""
     log = raft.voters[int(base[1:]) - 1].log[:from_index] if base else []
     for piece in pieces:
@@ -223,13 +223,15 @@ def _merged(raft: Raft, route: Route) -> MergedLog:
         follows=route.follows,
         base=base,
         pieces=route.pieces,
-        tail=Tail(
+        tail=ReplayResult(
             from_index=route.from_index,
             to_index=route.to_index,
             to_term=route.to_term,
             revision=_revision(log, len(log)),
             writes=tuple(
-                Run(first=n, last=n) for n in range(route.from_index + 1, route.to_index + 1) if log[n - 1].writes
+                IndexRange(first=n, last=n)
+                for n in range(route.from_index + 1, route.to_index + 1)
+                if log[n - 1].writes
             ),
             doubts=(),
         ),
@@ -291,7 +293,7 @@ def _db(voter: Voter, at: int, ids: Sequence[int], *, bad: bool) -> DbEvidence:
         alarms=(),
         auth_enabled=False,
         saved_snapshot=False,
-        checked=Checked(hash="a", revision=revision, total_keys=1, live_keys=1, total_size=1, trailer=False, gaps=()),
+        checked=DbStatus(hash="a", revision=revision, total_keys=1, live_keys=1, total_size=1, trailer=False, gaps=()),
         faults=(fault,) if bad else (),
     )
 
@@ -317,7 +319,7 @@ def _log(
         wal_dir="/d/wal",
         cluster_id=CLUSTER,
         member_id=number,
-        runs=tuple(TermRun(first=first, last=stop, term=term) for first, stop, term in runs),
+        runs=tuple(TermRange(first=first, last=stop, term=term) for first, stop, term in runs),
         last_term=runs[-1][2] if runs else 0,
         last_index=last,
         commit=min(commit, upto) if end != "clean" else commit,
@@ -326,27 +328,27 @@ def _log(
         refusals=tuple(reasons),
         refusal_codes=tuple(legacy.upgrade("LogEvidence", {"refusals": reasons})["refusal_codes"]),
         voter_sets=(VoterSet(index=0, voters=ids, learners=()),),
-        possible_writes=tuple(Run(first=n, last=n) for n in whole if voter.log[n - 1].writes),
-        unreadable=(Run(first=hole, last=hole),) if damage == "hole" else (),
+        possible_writes=tuple(IndexRange(first=n, last=n) for n in whole if voter.log[n - 1].writes),
+        unreadable=(IndexRange(first=hole, last=hole),) if damage == "hole" else (),
         faults=(Fault(path="/d/wal", offset=4096, kind="checksum", detail="wrong", index=hole),) if hole else (),
         peers=tuple(Peer(id=member_id, name=f"m{member_id}", peer_urls=(_url(member_id),)) for member_id in ids),
         restored_at=0,
     )
 
 
-def _tail(voter: Voter, db: DbEvidence | Unknown, log: LogEvidence | Unknown) -> Tail | Unknown:
+def _tail(voter: Voter, db: DbEvidence | Unknown, log: LogEvidence | Unknown) -> ReplayResult | Unknown:
     if isinstance(db, Unknown) or isinstance(log, Unknown) or db.faults:
         return Unknown(unknown="nothing to replay")
     start = index = db.applied_index
     for run in log.runs:
         if run.first <= index + 1 <= run.last:
             index = run.last
-    return Tail(
+    return ReplayResult(
         from_index=start,
         to_index=index,
         to_term=voter.log[index - 1].term if index else 0,
         revision=_revision(voter.log, index),
-        writes=tuple(Run(first=n, last=n) for n in range(start + 1, index + 1) if voter.log[n - 1].writes),
+        writes=tuple(IndexRange(first=n, last=n) for n in range(start + 1, index + 1) if voter.log[n - 1].writes),
         doubts=(),
     )
 
@@ -369,9 +371,9 @@ def _config(number: int, ids: Sequence[int]) -> MemberConfig:
     )
 
 
-def _place(number: int) -> Place:
+def _place(number: int) -> DiskLayout:
     folder = f"/var/lib/m{number}"
-    return Place(
+    return DiskLayout(
         data_dir=folder,
         wal_dir=f"{folder}/member/wal",
         work=f"{folder}.requorum",

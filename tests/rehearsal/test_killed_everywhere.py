@@ -24,7 +24,7 @@ from requorum.deployments.process import driver as process
 from requorum.deployments.process.values import ProcessDeployment
 from requorum.etcd import binaries, client
 from requorum.etcdfiles.wal import waldir
-from requorum.hosts.connection import Here
+from requorum.hosts.connection import LocalConnection
 from requorum.rehearsal import cluster, wreck
 from requorum.rehearsal.cluster import Member
 from requorum.rehearsal.load import Load
@@ -204,7 +204,7 @@ class Stage:
                 problems.append(f"what was set aside of {member.name} has changed")
             if (work / "lock.json").exists():
                 problems.append(f"{member.name} is still locked")
-            if process.fenced_by(Here(), _deployment(member)):
+            if process.fenced_by(LocalConnection(), _deployment(member)):
                 problems.append(f"{member.name} is still fenced")
             if (work / run / "bench").exists():
                 problems.append("a workbench was left behind")

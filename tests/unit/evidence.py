@@ -8,22 +8,22 @@ from collections.abc import Sequence
 from requorum import legacy
 from requorum.evidence.model import (
     Binaries,
-    Checked,
     DbEvidence,
+    DbStatus,
+    DiskLayout,
     Fault,
+    IndexRange,
     LiveEvidence,
     LogEvidence,
     MemberConfig,
     MemberEvidence,
     Peer,
-    Place,
     ProcessDeployment,
     ProcessEvidence,
-    Run,
+    ReplayResult,
     SnapshotEvidence,
     Survey,
-    Tail,
-    TermRun,
+    TermRange,
     Unknown,
     VoterSet,
 )
@@ -55,7 +55,7 @@ def db(
     applied: int = -1,
     of: tuple[Peer, ...] = (),
     faults: int = 0,
-    gaps: tuple[Run, ...] = (),
+    gaps: tuple[IndexRange, ...] = (),
     auth: bool = False,
     version: str = "3.5.0",
     saved: bool = False,
@@ -82,7 +82,7 @@ def db(
         alarms=(),
         auth_enabled=auth,
         saved_snapshot=saved,
-        checked=Checked(
+        checked=DbStatus(
             hash="abc", revision=revision, total_keys=9, live_keys=5, total_size=20480, trailer=saved, gaps=gaps
         ),
         faults=tuple(fault("db") for _ in range(faults)),
@@ -115,13 +115,13 @@ def log(
 ) -> LogEvidence:
     """A log from ``first`` to ``last``; ``terms`` are (first index, term), all of it of term 2 by default."""
     terms = list(terms) or [(first, 2)]
-    runs: list[TermRun] = []
+    runs: list[TermRange] = []
     for n, (start, term) in enumerate(terms):
         stop = terms[n + 1][0] - 1 if n + 1 < len(terms) else last
         if start <= hole <= stop:
-            runs += [TermRun(first=a, last=b, term=term) for a, b in ((start, hole - 1), (hole + 1, stop)) if a <= b]
+            runs += [TermRange(first=a, last=b, term=term) for a, b in ((start, hole - 1), (hole + 1, stop)) if a <= b]
         elif start <= stop:
-            runs.append(TermRun(first=start, last=stop, term=term))
+            runs.append(TermRange(first=start, last=stop, term=term))
     reasons = list(refusals)
     if hole:
         reasons.append(f"0.wal is damaged at byte 4096 (entry {hole}): the checksum is wrong")
@@ -140,14 +140,18 @@ def log(
         refusals=tuple(reasons),
         refusal_codes=tuple(legacy.upgrade("LogEvidence", {"refusals": reasons})["refusal_codes"]),
         voter_sets=sets or voters((0, THREE)),
-        possible_writes=tuple(Run(first=max(run.first, near), last=run.last) for run in runs if run.last >= near),
-        unreadable=(Run(first=hole, last=hole),) if hole else (),
+        possible_writes=tuple(
+            IndexRange(first=max(run.first, near), last=run.last) for run in runs if run.last >= near
+        ),
+        unreadable=(IndexRange(first=hole, last=hole),) if hole else (),
         faults=(fault("wal", hole),) if hole or end in ("cut", "broken") else (),
         restored_at=0 if first == 1 else None,
     )
 
 
-def tail(from_db: DbEvidence | Unknown, of: LogEvidence | Unknown, doubts: tuple[str, ...] = ()) -> Tail | Unknown:
+def tail(
+    from_db: DbEvidence | Unknown, of: LogEvidence | Unknown, doubts: tuple[str, ...] = ()
+) -> ReplayResult | Unknown:
     """What replaying a log onto a db gives: every whole entry up to the first hole is one write."""
     if not isinstance(from_db, DbEvidence) or not isinstance(of, LogEvidence):
         return Unknown(unknown="nothing to replay")
@@ -158,9 +162,9 @@ def tail(from_db: DbEvidence | Unknown, of: LogEvidence | Unknown, doubts: tuple
     for run in of.runs:
         if run.first <= index + 1 <= run.last:
             index, term = run.last, run.term
-    writes = (Run(first=start + 1, last=index),) if index > start else ()
+    writes = (IndexRange(first=start + 1, last=index),) if index > start else ()
     revision = from_db.revision + index - start
-    return Tail(from_index=start, to_index=index, to_term=term, revision=revision, writes=writes, doubts=doubts)
+    return ReplayResult(from_index=start, to_index=index, to_term=term, revision=revision, writes=writes, doubts=doubts)
 
 
 def config(number: int, of: Sequence[int] = THREE) -> MemberConfig:
@@ -178,9 +182,9 @@ def config(number: int, of: Sequence[int] = THREE) -> MemberConfig:
     )
 
 
-def place(number: int, *, wal_apart: bool = False) -> Place:
+def place(number: int, *, wal_apart: bool = False) -> DiskLayout:
     """Where a member's files lie."""
-    return Place(
+    return DiskLayout(
         data_dir=f"/var/lib/m{number}",
         wal_dir=f"/wal/m{number}" if wal_apart else f"/var/lib/m{number}/member/wal",
         work=f"/var/lib/m{number}.requorum",

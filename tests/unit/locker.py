@@ -10,11 +10,11 @@ from pathlib import Path
 
 from requorum.errors import RequorumError
 from requorum.evidence import codec
-from requorum.hosts.connection import Here
+from requorum.hosts.connection import LocalConnection
 from requorum.procedures.model import PlanMember
 from requorum.run.state import lock
 
-HERE = Here()
+HERE = LocalConnection()
 
 
 def said(action: Callable[[], object]) -> str:

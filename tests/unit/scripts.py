@@ -23,13 +23,13 @@ from dataclasses import dataclass
 from requorum.evidence.model import (
     Comparison,
     DbEvidence,
-    Footing,
     Fork,
     LiveEvidence,
     MemberEvidence,
-    Stand,
+    MemberValue,
     Survey,
     Unknown,
+    WalAlignment,
 )
 from requorum.verdict.decide import decide
 from requorum.verdict.model import Verdict
@@ -65,7 +65,7 @@ def parse(text: str) -> Script:
         elif first == "compared":
             revision, _, stands = rest.partition(":")
             pairs = [one.split() for one in stands.split("|")]
-            those = tuple(Stand(member=name, value=value) for name, value in pairs)
+            those = tuple(MemberValue(member=name, value=value) for name, value in pairs)
             compared.append(Comparison.records(revision, those))
         elif first == "snapshot":
             snapshots.append(snapshot(int(rest), peers(*THREE)))
@@ -108,9 +108,9 @@ def _member(number: int, words: list[str]) -> MemberEvidence:
             its_db = dataclasses.replace(its_db, consistent_index=int(said["index"]))
         if "moved" in said:
             index, why = said["moved"].split(" ", 1)
-            its_db = dataclasses.replace(its_db, footing=Footing(kind="moved", index=int(index), why=why))
+            its_db = dataclasses.replace(its_db, footing=WalAlignment(kind="moved", index=int(index), why=why))
         if "refuted" in said:
-            its_db = dataclasses.replace(its_db, footing=Footing(kind="refuted", index=0, why=said["refuted"]))
+            its_db = dataclasses.replace(its_db, footing=WalAlignment(kind="refuted", index=0, why=said["refuted"]))
     forced = ((int(said["forced"]), (own,)),) if "forced" in said else ()
     if "log" in said:
         first, _, last = said["log"].partition("-")

@@ -7,8 +7,8 @@ import pytest
 from requorum.errors import Refused
 from requorum.etcdfiles import ownfiles
 from requorum.evidence import codec
-from requorum.evidence.leftovers import Around, FoundFile, FoundFolder, FoundRun, HeldFile, Unread
-from requorum.evidence.model import Comparison, Fork, LogEvidence, MemberEvidence, Stand, Survey, Unknown
+from requorum.evidence.leftovers import FoundFile, FoundFolder, FoundRun, HeldFile, Leftovers, Unread
+from requorum.evidence.model import Comparison, Fork, LogEvidence, MemberEvidence, MemberValue, Survey, Unknown
 from requorum.procedures.replace import replace_plan
 from requorum.survey.readers import old_data_dirs
 from requorum.verdict import model
@@ -27,7 +27,7 @@ HALF = FoundRun(run="R-1", path="/w/R-1", cluster="demo-c0ffee00", state="stoppe
 def with_around(number: int = 1, *, gone: bool = False, **found: object) -> MemberEvidence:
     """A member with something around it."""
     member = evidence.lost(number) if gone else evidence.sound(number)
-    return replace(member, around=Around(**found))  # type: ignore[arg-type]
+    return replace(member, around=Leftovers(**found))  # type: ignore[arg-type]
 
 
 def said(*members: MemberEvidence, level: str = "") -> list[str]:
@@ -187,7 +187,7 @@ def test_names_of_etcds_own() -> None:
 def test_a_folder_that_holds_more_of_this_cluster_is_in_the_loss() -> None:
     """Data that was moved beside its dir and forgotten: nobody says that nothing is lost while it is not counted."""
     beside = FoundFolder(path="/var/lib/m1.bak", cluster_id=evidence.CLUSTER, member_id=1, last_term=2, last_index=130)
-    member = replace(evidence.sound(1), around=Around(folders=(beside,)))
+    member = replace(evidence.sound(1), around=Leftovers(folders=(beside,)))
     verdict = decide(evidence.survey(member, evidence.sound(2), evidence.sound(3)))
     assert verdict.kind == "rebuild"
     assert verdict.sources[0].loss.at_most == 30
@@ -201,7 +201,7 @@ def test_a_folder_that_holds_what_others_wrote_over(number: int, last: int, lost
     beside = FoundFolder(path="/srv/x", cluster_id=evidence.CLUSTER, member_id=number, last_term=2, last_index=last)
     terms = [(1, 1), (4, 2), (95, 6)]
     members = [evidence.member(n, evidence.db(90, term=2), evidence.log(n, 100, terms=terms)) for n in (1, 2, 3)]
-    members[0] = replace(members[0], around=Around(folders=(beside,)))
+    members[0] = replace(members[0], around=Leftovers(folders=(beside,)))
     verdict = decide(evidence.survey(*members))
     assert verdict.kind == ("rebuild" if lost else "start as is")
     assert verdict.sources[0].loss.at_most == lost
@@ -216,12 +216,12 @@ def test_of_two_folders_that_hold_more_the_later_db_goes_first() -> None:
             path=folder, cluster_id=evidence.CLUSTER, member_id=number, last_term=2, last_index=160, db=f"{folder}/db"
         )
         copied = evidence.member(number, evidence.db(90), evidence.log(1, 100))
-        members.append(replace(copied, around=Around(folders=(beside,))))
+        members.append(replace(copied, around=Leftovers(folders=(beside,))))
         saved.append(replace(evidence.snapshot(revision, evidence.peers(1, 2, 3)), path=f"{folder}/db", found=True))
     same = tuple(
         Comparison.records(
             90,
-            (Stand(member="m1", value="1f"), Stand(member=snapshot.name, value="1f")),
+            (MemberValue(member="m1", value="1f"), MemberValue(member=snapshot.name, value="1f")),
         )
         for snapshot in saved
     )
@@ -252,12 +252,12 @@ def test_a_folder_beside_a_member_that_was_booted_anew() -> None:
         evidence.member(n, evidence.db(1, term=1), evidence.log(n, 7, terms=[(1, 1), (4, 2)], commit=4, near=8))
         for n in (1, 3)
     ]
-    young[0] = replace(young[0], around=Around(folders=(beside,)))
+    young[0] = replace(young[0], around=Leftovers(folders=(beside,)))
     old = evidence.member(2, evidence.db(890), evidence.log(2, 900, terms=[(1, 1), (4, 2), (800, 3)]))
     saved = replace(evidence.snapshot(940, evidence.peers(1, 2, 3)), path=beside.db, found=True)
     same = Comparison.records(
         890,
-        (Stand(member="m2", value="1f"), Stand(member=saved.name, value="1f")),
+        (MemberValue(member="m2", value="1f"), MemberValue(member=saved.name, value="1f")),
     )
     survey = evidence.survey(young[0], old, young[1], snapshots=[saved])
     fork = Fork(index=5, term=2, groups=(("m1", "m3"), ("m2",)))
@@ -274,7 +274,7 @@ def test_a_snapshot_that_is_ahead_goes_before_the_disks(verified: bool) -> None:
     saved = evidence.snapshot(5050, evidence.peers(1, 2, 3))
     same = Comparison.records(
         5000,
-        (Stand(member="m1", value="1f"), Stand(member=saved.name, value="1f")),
+        (MemberValue(member="m1", value="1f"), MemberValue(member=saved.name, value="1f")),
     )
     survey = evidence.survey(member, evidence.lost(2), evidence.lost(3), snapshots=[saved])
     verdict = decide(replace(survey, verified=verified, compared=(same,) if verified else ()))
@@ -317,7 +317,7 @@ def test_what_was_there_before_a_restore(restored_at: int, revision: int) -> Non
     for number, member in enumerate(members):
         assert isinstance(member.log, LogEvidence)
         members[number] = replace(member, log=replace(member.log, restored_at=restored_at))
-    members[0] = replace(members[0], around=Around(folders=(beside,)))
+    members[0] = replace(members[0], around=Leftovers(folders=(beside,)))
     verdict = decide(evidence.survey(*members))
     assert verdict.kind == "start as is"
     doubted = restored_at > 0 and revision > 100
@@ -352,7 +352,7 @@ def test_data_from_before_a_restore_without_flags() -> None:
     log = replace(evidence.log(9, 1, commit=1, sets=evidence.voters((0, (9,)))), restored_at=1, possible_writes=())
     member = evidence.member(1, evidence.db(1, revision=50, of=(local,)), log, of=(1,))
     before = replace(OLD, cluster_id=5, revision=60, consistent_index=50, urls=(evidence.url(1),))
-    verdict = decide(evidence.survey(replace(member, around=Around(folders=(before,)))))
+    verdict = decide(evidence.survey(replace(member, around=Leftovers(folders=(before,)))))
     assert start_loss(verdict.basis).unknown_code == "data-before-restore"
 
 
@@ -374,8 +374,8 @@ def test_a_folder_on_another_timeline(last: int, term: int, same: bool, first: i
     folder = replace(OLD, member_id=4, last_index=last, consistent_index=at, revision=at)
     saved = replace(evidence.snapshot(at), path=folder.db, found=True, db=evidence.db(at, term=term))
     members = [evidence.member(n, evidence.db(90), evidence.log(n, 100, first=first)) for n in (1, 2, 3)]
-    members[0] = replace(members[0], around=Around(folders=(folder,)))
-    stands = (Stand(member="m1", value="a"), Stand(member=saved.name, value="a" if same else "b"))
+    members[0] = replace(members[0], around=Leftovers(folders=(folder,)))
+    stands = (MemberValue(member="m1", value="a"), MemberValue(member=saved.name, value="a" if same else "b"))
     verdict = decide(
         replace(evidence.survey(*members, snapshots=[saved]), compared=(Comparison.records(min(at, 90), stands),))
     )

@@ -4,7 +4,18 @@ import dataclasses
 
 import pytest
 
-from requorum.evidence.model import Comparison, Fork, LogEvidence, MergedLog, Piece, Run, Stand, Survey, Tail, Unknown
+from requorum.evidence.model import (
+    Comparison,
+    Fork,
+    IndexRange,
+    LogEvidence,
+    MemberValue,
+    MergedLog,
+    ReplayResult,
+    Survey,
+    Unknown,
+    WalSlice,
+)
 from requorum.verdict.decide import decide
 from requorum.verdict.loss.cross_check import audit_source, audit_start, missed
 from requorum.verdict.model import Loss, Source, StartAsIs
@@ -55,8 +66,10 @@ def test_an_entry_whose_guard_did_not_hold() -> None:
     evidence = holed(101)
     name = "m1: db + own log"
     assert "lacks 1 entries that m3" in audit_source(evidence, claimed(evidence, name))
-    tail = Tail(from_index=90, to_index=101, to_term=2, revision=100, writes=(Run(first=91, last=100),), doubts=())
-    pieces = (Piece(member="m1", first=91, last=100, why=""), Piece(member="m3", first=101, last=101, why=""))
+    tail = ReplayResult(
+        from_index=90, to_index=101, to_term=2, revision=100, writes=(IndexRange(first=91, last=100),), doubts=()
+    )
+    pieces = (WalSlice(member="m1", first=91, last=100, why=""), WalSlice(member="m3", first=101, last=101, why=""))
     merged = MergedLog(follows="m3", base="m1", pieces=pieces, tail=tail)
     known = dataclasses.replace(evidence, merged=(merged,))
     assert audit_source(known, claimed(known, name)), "m3's own replay says that it was one"
@@ -119,8 +132,10 @@ def test_a_deposed_leader_below_what_the_base_holds() -> None:
         member(2, db(91), log(2, 99, terms=later, commit=91, hole=95)),
         member(3, db(2), log(3, 3, terms=[(1, 1), (3, 2)], commit=2)),
     )
-    tail = Tail(from_index=91, to_index=100, to_term=3, revision=100, writes=(Run(first=92, last=100),), doubts=())
-    pieces = (Piece(member="m1", first=92, last=100, why=""),)
+    tail = ReplayResult(
+        from_index=91, to_index=100, to_term=3, revision=100, writes=(IndexRange(first=92, last=100),), doubts=()
+    )
+    pieces = (WalSlice(member="m1", first=92, last=100, why=""),)
     evidence = dataclasses.replace(evidence, merged=(MergedLog(follows="m1", base="m2", pieces=pieces, tail=tail),))
     verdict = decide(evidence)
     assert verdict.sources[0].id == "merged log on m2's db"
@@ -194,7 +209,7 @@ def test_a_snapshot_where_only_wals_are_left() -> None:
 
 def test_a_snapshot_with_other_records_lacks_everything() -> None:
     saved = snapshot(60)
-    differ = Comparison.records(60, (Stand(member="m1", value="a"), Stand(member=saved.name, value="b")))
+    differ = Comparison.records(60, (MemberValue(member="m1", value="a"), MemberValue(member=saved.name, value="b")))
     assert lacking(dataclasses.replace(survey(sound(1), snapshots=[saved]), compared=(differ,))) == 99
 
 
@@ -210,7 +225,7 @@ def removed_leader(commit: int, *others: int, hole: int = 0, snapshots=()) -> Su
     sets = voters((0, four), (96, (2, 3, 4)))
     leader = member(1, db(90), log(1, 130, commit=commit, sets=sets), of=four)
     rest = [member(n, db(90), log(n, 100, commit=96, hole=hole, sets=sets), of=four) for n in others]
-    same = tuple(Stand(member=name, value="a") for name in ("m1", "m3", "m4", *(one.name for one in snapshots)))
+    same = tuple(MemberValue(member=name, value="a") for name in ("m1", "m3", "m4", *(one.name for one in snapshots)))
     return dataclasses.replace(survey(leader, *rest, snapshots=snapshots), compared=(Comparison.records(90, same),))
 
 

@@ -5,9 +5,9 @@ from dataclasses import replace
 import pytest
 
 from requorum.evidence import revision_bumps
-from requorum.evidence.leftovers import Around, FoundRun
+from requorum.evidence.leftovers import FoundRun, Leftovers
 from requorum.evidence.majority import held_alone
-from requorum.evidence.model import Comparison, Stand
+from requorum.evidence.model import Comparison, MemberValue
 from requorum.verdict.decide import decide
 from requorum.verdict.explain.text import loss_text
 from requorum.verdict.loss.cross_check import audit_source
@@ -30,7 +30,7 @@ RUN = FoundRun(
 def rebuilt(number, *runs):
     """Return a member that was restored at revision 50 with a bump, and has taken 17 writes since."""
     wal = replace(log(number, 20, commit=20), restored_at=3)
-    return replace(member(number, db(20, revision=BUMP + 67), wal), around=Around(runs=runs))
+    return replace(member(number, db(20, revision=BUMP + 67), wal), around=Leftovers(runs=runs))
 
 
 def backup_of(*runs):
@@ -40,7 +40,9 @@ def backup_of(*runs):
 
 
 def alone(disk, shared):
-    same, other = (tuple(Stand(member=name, value=value or name) for name in ("m1", "m2")) for value in ("same", ""))
+    same, other = (
+        tuple(MemberValue(member=name, value=value or name) for name in ("m1", "m2")) for value in ("same", "")
+    )
     return held_alone(disk, [Comparison.records(shared, same), Comparison.records(disk.db.revision, other)])
 
 
@@ -83,4 +85,4 @@ def test_a_disk_does_not_hold_its_bump_alone():
 def test_the_bump_of_a_run_that_stopped_before_its_proof_is_found_by_its_mark():
     restored = replace(db(3, revision=BUMP + 50), bumped=BUMP)
     disk = member(1, restored, replace(log(1, 3, commit=3), restored_at=3))
-    assert alone(replace(disk, around=Around(runs=(replace(RUN, rebuilt_cluster_id=0),))), 45) == 5
+    assert alone(replace(disk, around=Leftovers(runs=(replace(RUN, rebuilt_cluster_id=0),))), 45) == 5

@@ -5,7 +5,7 @@ from typing import Literal
 
 import pytest
 
-from requorum.evidence.model import Comparison, DbEvidence, Footing, LogEvidence, MemberEvidence, Stand
+from requorum.evidence.model import Comparison, DbEvidence, LogEvidence, MemberEvidence, MemberValue, WalAlignment
 from requorum.verdict.cluster.db_checks import check
 
 from .evidence import db, log, member, peers, sound, voters
@@ -75,14 +75,14 @@ def test_a_restored_db_beside_the_log_of_another_restore(of: tuple[int, ...], fi
     """Both end at entry 3; the members that the db names are of the other one."""
     one = member(1, db(3, revision=900, of=peers(*of)), log(1, 3, sets=voters((3, (1, 2, 3)))))
     assert isinstance(one.db, DbEvidence)
-    one = dataclasses.replace(one, db=dataclasses.replace(one.db, footing=Footing(kind="start", index=3)))
+    one = dataclasses.replace(one, db=dataclasses.replace(one.db, footing=WalAlignment(kind="start", index=3)))
     assert ("m1" not in check([one]).refuted) == fits
 
 
 def test_what_a_removed_member_holds_too_is_not_lost() -> None:
     """A db that does not count holds what the log of a member wrote that is none any more: nothing is given up with it."""
     one = member(1, db(3, revision=900, of=peers(7, 8, 9)), log(1, 3, sets=voters((3, (1, 2, 3)))))
-    same = Comparison.records(900, (Stand(member="m1", value="1f"), Stand(member="m4", value="1f")))
+    same = Comparison.records(900, (MemberValue(member="m1", value="1f"), MemberValue(member="m4", value="1f")))
     assert check([one], [same]).elsewhere == frozenset()
     assert check([one], [same], ["m4"]).elsewhere == {"m1"}
 
@@ -92,6 +92,6 @@ def test_a_restored_db_of_this_cluster_beside_its_old_log(kind: Literal["records
     """It names the members of the restore, and all that it holds was written by the log beside it: that is replayed onto it."""
     one = member(1, db(3, revision=202, of=peers(7, 8, 9)), log(1, 211))
     assert isinstance(one.db, DbEvidence)
-    one = dataclasses.replace(one, db=dataclasses.replace(one.db, footing=Footing(kind=kind, index=209)))
+    one = dataclasses.replace(one, db=dataclasses.replace(one.db, footing=WalAlignment(kind=kind, index=209)))
     claims = check([one])
     assert ("m1" in claims.refuted, "m1" in claims.unfit) == (False, True)

@@ -8,20 +8,20 @@ import pytest
 
 from requorum.deployments.config import Hazard, Setting
 from requorum.deployments.values import BY_HAND
-from requorum.evidence.leftovers import Around, FoundFile, FoundFolder, FoundRun, HeldFile, Unread, Written
+from requorum.evidence.leftovers import FoundFile, FoundFolder, FoundRun, HeldFile, Leftovers, ServerLogMarks, Unread
 from requorum.evidence.model import (
     SHORT,
     Certificate,
     Comparison,
-    Footing,
     Fork,
     HostEvidence,
+    IndexRange,
+    MemberValue,
     MergedLog,
-    Piece,
-    Run,
-    Stand,
-    Tail,
+    ReplayResult,
     Unknown,
+    WalAlignment,
+    WalSlice,
 )
 from requorum.evidence.shutdown_record import PowerOff
 from requorum.verdict import codes
@@ -52,8 +52,8 @@ DAY = 86400
 DENIED = Unknown(code="denied", unknown="Permission denied")
 OLD = FoundFolder(path="/srv/old", member_id=1, cluster_id=CLUSTER, last_term=2, last_index=50)
 HALF_DONE = FoundRun(run="R-1", path="/w/R-1", cluster="demo", state="stopped or running", holds=("old",))
-REFUTED = Footing(kind="refuted", index=0, why="no entry wrote it")
-ALTERED = Footing(kind="altered", index=100, why="no entry wrote one record")
+REFUTED = WalAlignment(kind="refuted", index=0, why="no entry wrote it")
+ALTERED = WalAlignment(kind="altered", index=100, why="no entry wrote one record")
 ONE = voters((0, (1,)))
 
 
@@ -74,7 +74,7 @@ def m1(**parts):
 
 
 def around(**found):
-    return m1(around=Around(**found))
+    return m1(around=Leftovers(**found))
 
 
 def serving(number, **answer):
@@ -106,7 +106,7 @@ def saved(index, **fields):
 
 def compared(revision, **values):
     stands = (
-        Stand(member=snapshot(1).name if name == "saved" else name, value=value) for name, value in values.items()
+        MemberValue(member=snapshot(1).name if name == "saved" else name, value=value) for name, value in values.items()
     )
     return (Comparison.records(revision, tuple(stands)),)
 
@@ -151,14 +151,19 @@ def repaired():
     """Return a survey of one member whose WAL etcd's repair has cut before the end of its db."""
     only = member(1, replace(db(100, revision=102), footing=ALTERED), log(1, 100, sets=ONE), of=(1,))
     cut = FoundFile(path="/d/0.wal.broken", kind="cut-off log", inside=True)
-    return replace(survey(replace(only, around=Around(files=(cut,)))), merged=(replayed("", 0),))
+    return replace(survey(replace(only, around=Leftovers(files=(cut,)))), merged=(replayed("", 0),))
 
 
 def replayed(base, start, *, proven=True):
-    tail = Tail(
-        from_index=start, to_index=100, to_term=2, revision=100, writes=(Run(first=start + 1, last=100),), doubts=()
+    tail = ReplayResult(
+        from_index=start,
+        to_index=100,
+        to_term=2,
+        revision=100,
+        writes=(IndexRange(first=start + 1, last=100),),
+        doubts=(),
     )
-    pieces = (Piece(member="m1", first=start + 1, last=100, why="its term fits", proven=proven),)
+    pieces = (WalSlice(member="m1", first=start + 1, last=100, why="its term fits", proven=proven),)
     return MergedLog(follows="m1", base=base, pieces=pieces, tail=tail)
 
 
@@ -204,12 +209,12 @@ CASES = [
     ("db-missing left:db-unreadable", beside(member(1, GONE, log(1, 100)))),
     ("db-not-read rule:disks-not-read", survey(member(1, DENIED, DENIED), lost(2), lost(3))),
     ("db-damaged left:db-damaged", beside(member(1, db(90, faults=5), log(1, 100)))),
-    ("left:db-revision-gaps", beside(member(1, db(90, gaps=(Run(first=7, last=8),)), log(1, 100)))),
+    ("left:db-revision-gaps", beside(member(1, db(90, gaps=(IndexRange(first=7, last=8),)), log(1, 100)))),
     ("disk-io-errors", m1(db={"faults": (replace(fault("db"), kind="unreadable"),)})),
     ("must-not-start left:wal-refused", m1(log={"refusals": ("a gap",), "refusal_codes": ("wal-gap",)})),
     ("db-ahead-of-wal left:db-ahead-of-wal", m1(log={"refusals": ("behind",), "refusal_codes": ("db-ahead-of-wal",)})),
     ("left:index-drift", beside(member(1, db(90, applied=85), log(1, 100)))),
-    ("left:index-mismatch", m1(db={"consistent_index": 9000, "footing": Footing(kind="moved", index=90)})),
+    ("left:index-mismatch", m1(db={"consistent_index": 9000, "footing": WalAlignment(kind="moved", index=90)})),
     (
         "db-contradicted left:db-contradicted doubt:db-contradicted excluded:db-not-from-wal",
         m1(db={"footing": REFUTED}),
@@ -223,7 +228,7 @@ CASES = [
     ("torn-tail", beside(member(1, db(90), log(1, 106, hole=103, commit=99)))),
     (
         "no-start:damaged-beyond-end",
-        survey(changed(sound(1), log={"unreadable": (Run(first=101, last=101),)}), sound(2), lost(3)),
+        survey(changed(sound(1), log={"unreadable": (IndexRange(first=101, last=101),)}), sound(2), lost(3)),
     ),
     (
         "divergent-timeline no-start:writes-elsewhere",
@@ -245,7 +250,7 @@ CASES = [
     ),
     (
         "doubt:applied-beyond-wals",
-        beside(changed(member(1, db(120), GONE), db={"footing": Footing(kind="beyond", index=100)})),
+        beside(changed(member(1, db(120), GONE), db={"footing": WalAlignment(kind="beyond", index=100)})),
     ),
     ("doubt:commit-beyond-wals no-start:commit-beyond-wals", beside(member(1, db(90), log(1, 100, commit=120)))),
     ("doubt:db-beyond-wals", beside(member(1, db(200), GONE), compared=compared(90, m1="a", m2="b", m3="b"))),
@@ -293,7 +298,7 @@ CASES = [
         ),
     ),
     ("db-ahead-of-repair doubt:db-ahead-of-repair doubt:db-altered rule:altered-db-ahead leftover-wal", repaired()),
-    ("commit-ahead doubt:commit-ahead", around(written=Written(member_id=1, index=101, where="its journal"))),
+    ("commit-ahead doubt:commit-ahead", around(written=ServerLogMarks(member_id=1, index=101, where="its journal"))),
     ("revision-ahead doubt:revision-ahead no-start:revision-ahead", beside(sound(1), seen_revision=101)),
     ("snapshot-ahead doubt:snapshot-ahead no-start:snapshot-ahead", beside(sound(1), snapshots=(saved(101),))),
     (
@@ -352,8 +357,11 @@ CASES = [
         "writes-rolled-back",
         around(runs=(replace(HALF_DONE, state="rolled back", holds=("rolled-back",), discarded=3),)),
     ),
-    ("rule:data-set-aside", survey(replace(member(1, db(90, faults=1), GONE), around=Around(runs=(HALF_DONE,))))),
-    ("data-moved rule:data-moved", survey(replace(lost(1), around=Around(folders=(replace(OLD, db="/srv/old/db"),))))),
+    ("rule:data-set-aside", survey(replace(member(1, db(90, faults=1), GONE), around=Leftovers(runs=(HALF_DONE,))))),
+    (
+        "data-moved rule:data-moved",
+        survey(replace(lost(1), around=Leftovers(folders=(replace(OLD, db="/srv/old/db"),)))),
+    ),
     ("leftover-directory", around(folders=(OLD,))),
     ("leftover-ahead excluded:leftover-ahead", around(folders=(replace(OLD, last_index=101),))),
     ("neighbor-cluster", around(folders=(replace(OLD, cluster_id=5, urls=("http://10.0.0.1:2382",)),))),
@@ -361,7 +369,7 @@ CASES = [
         "doubt:data-before-restore",
         survey(
             replace(
-                restored(1, 9, 60), around=Around(folders=(replace(OLD, cluster_id=5, revision=80, urls=(url(1),)),))
+                restored(1, 9, 60), around=Leftovers(folders=(replace(OLD, cluster_id=5, revision=80, urls=(url(1),)),))
             ),
             restored(2, 9, 60),
         ),
@@ -374,9 +382,9 @@ CASES = [
     ("foreign-files", around(files=(FoundFile(path="/d/notes", kind="foreign", inside=True),))),
     (
         "leftovers-not-read rule:leftovers-not-read",
-        survey(replace(lost(1), around=Around(unread=(Unread(path="/x", why="denied"),)))),
+        survey(replace(lost(1), around=Leftovers(unread=(Unread(path="/x", why="denied"),)))),
     ),
-    ("server-log-not-read", around(written=Written(unread="journalctl failed"))),
+    ("server-log-not-read", around(written=ServerLogMarks(unread="journalctl failed"))),
     ("v2-keys", around(v2_keys=1, v2_some=("/k",))),
     ("shutdown-mismatch", shut_down(sound(1, 95), sound(2), sound(3))),
     (

@@ -15,7 +15,7 @@ from requorum.deployments.container.values import ContainerDeployment
 from requorum.deployments.systemd import unitsettings
 from requorum.errors import RequorumError
 from requorum.etcd import binaries
-from requorum.hosts.connection import Here
+from requorum.hosts.connection import LocalConnection
 from requorum.hosts.system import systemd
 
 IMAGE = "quay.io/coreos/etcd:v3.5.30"
@@ -50,10 +50,10 @@ class Host:
             f"LoadState=loaded\nActiveState=failed\nSubState=failed\nUnitFileState=enabled\nFragmentPath={fragment}\n"
             f"MainPID=0\nExecStart={{ path={line.split()[0]} ; argv[]={line.replace(chr(39), '')} ; ignore_errors=no ; }}\n{more}"
         )
-        unit = unitsettings.as_found(Here(), systemd._unit("etcd.service", block))
-        deployment = discovery.inside(Here(), unit)
+        unit = unitsettings.as_found(LocalConnection(), systemd._unit("etcd.service", block))
+        deployment = discovery.inside(LocalConnection(), unit)
         if not isinstance(deployment, ContainerDeployment):
-            unitsettings.read_config(Here(), deployment)
+            unitsettings.read_config(LocalConnection(), deployment)
             raise AssertionError("no container")
         return deployment
 
@@ -72,7 +72,7 @@ def test_paths_are_the_hosts(host: Host) -> None:
     """Of the data dir, its WAL, and certificates."""
     (host.folder / "pki").mkdir()
     container_deployment = host.run(f"-v {host.folder}/pki:/pki:ro", f"{ETCD} --cert-file /pki/member.pem")
-    config = discovery.read_config(Here(), container_deployment)
+    config = discovery.read_config(LocalConnection(), container_deployment)
     assert (config.data_dir, config.wal_dir) == (str(host.data), f"{host.data}/member/wal")
     assert config.certificates == (f"{host.folder}/pki/member.pem",)
     assert (container_deployment.wanted, container_deployment.image, container_deployment.version) == (
@@ -96,7 +96,7 @@ def test_kubesprays_script(tmp_path: Path, engine: str, name: str) -> None:
     )
     script.chmod(0o755)
     container_deployment = host.find(str(script), f"EnvironmentFiles={env} (ignore_errors=yes)\n")
-    config = discovery.read_config(Here(), container_deployment)
+    config = discovery.read_config(LocalConnection(), container_deployment)
     assert (config.name, config.data_dir, config.state) == ("m1", str(host.data), "new")
     assert container_deployment.run_at == str(script)
     assert {setting.where for setting in config.settings if setting.name == "name"} == {f"{env}:2"}
@@ -118,7 +118,7 @@ def test_a_named_volume_and_the_images_own_command(host: Host) -> None:
     )
     assert container_deployment.command == ("etcd", "--name=m2")
     assert container_deployment.user == "1001"
-    assert discovery.read_config(Here(), container_deployment).data_dir == str(host.data)
+    assert discovery.read_config(LocalConnection(), container_deployment).data_dir == str(host.data)
 
 
 @pytest.mark.parametrize(
@@ -138,7 +138,7 @@ def test_a_named_volume_and_the_images_own_command(host: Host) -> None:
 def test_options_that_change_what_a_path_or_an_owner_means(host: Host, more: str, why: str) -> None:
     """Are refused by name."""
     with pytest.raises(RequorumError) as err:
-        discovery.read_config(Here(), host.run(more))
+        discovery.read_config(LocalConnection(), host.run(more))
     assert why in err.value.message
     assert err.value.hint
 
@@ -158,7 +158,7 @@ def test_options_that_change_what_a_path_or_an_owner_means(host: Host, more: str
 def test_containers_that_are_not_recovered(host: Host, line: str, more: str, why: str) -> None:
     """Each is refused by name."""
     with pytest.raises(RequorumError) as err:
-        discovery.read_config(Here(), host.find(line.format(engine=host.engine, image=IMAGE), more))
+        discovery.read_config(LocalConnection(), host.find(line.format(engine=host.engine, image=IMAGE), more))
     assert why in err.value.message
 
 
@@ -214,10 +214,10 @@ def test_containers_that_the_engine_may_start_on_the_files(host: Host, told: str
     host.engine.write_text(f"#!/bin/sh\ncase $1 in ps) echo 1 2;; container) echo {line};; *) exit 1;; esac\n")
     if refused:
         with pytest.raises(RequorumError, match="container by-hand by itself") as err:
-            restarts.refuse_others(Here(), deployment.run, [host.data])
+            restarts.refuse_others(LocalConnection(), deployment.run, [host.data])
         assert "podman rm --force by-hand" in str(err.value.hint)
     else:
-        restarts.refuse_others(Here(), deployment.run, [host.data])
+        restarts.refuse_others(LocalConnection(), deployment.run, [host.data])
 
 
 @pytest.mark.parametrize(
@@ -240,6 +240,6 @@ def test_behind_a_shell(host: Host) -> None:
     """That does nothing else."""
     line = f"{host.engine} run {OPTIONS} -v {host.data}:/etcd-data {IMAGE} {ETCD}"
     container_deployment = host.find(f"/bin/sh -c 'exec {line}'")
-    assert discovery.read_config(Here(), container_deployment).data_dir == str(host.data)
+    assert discovery.read_config(LocalConnection(), container_deployment).data_dir == str(host.data)
     with pytest.raises(RequorumError, match="more than a plain command"):
         host.find(f"/bin/sh -c 'mkdir -p /x; {line}'")

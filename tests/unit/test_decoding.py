@@ -8,7 +8,7 @@ import pytest
 RACE = """
 import dataclasses, sys, time
 from requorum.decoding import from_builtins, from_json
-from requorum.hosts.parallel import at_once
+from requorum.hosts.parallel import parallel_map
 
 @dataclasses.dataclass
 class Inner:
@@ -18,7 +18,7 @@ class Inner:
 class Outer:
     inner: Inner
 
-assert at_once(lambda _: eval(sys.argv[1]), range(4)) == [Outer(Inner(1))] * 4
+assert parallel_map(lambda _: eval(sys.argv[1]), range(4)) == [Outer(Inner(1))] * 4
 """
 
 

@@ -11,12 +11,12 @@ import pytest
 
 import requorum
 from requorum.deployments import kinds
-from requorum.deployments.container.values import ContainerDeployment, Run
+from requorum.deployments.container.values import ContainerDeployment, RunCommand
 from requorum.deployments.process.values import ProcessDeployment
 from requorum.deployments.staticpod.values import StaticPodDeployment
 from requorum.deployments.systemd.values import SystemdDeployment
-from requorum.deployments.values import NAMED, Answers, Deployment, Named, Names
-from requorum.hosts.connection import Here
+from requorum.deployments.values import NAMED, Deployment, DeploymentInfo, DeploymentSpec, Named
+from requorum.hosts.connection import LocalConnection
 from requorum.procedures.model import target_of
 from requorum.run.engine import registry as step_kinds
 from requorum.run.engine import runbook
@@ -37,7 +37,7 @@ def _public(protocol: type) -> set[str]:
 def test_each_kind_answers_everything(kind: str) -> None:
     """With as many arguments as the others."""
     one = kinds.KINDS[kind]
-    for protocol, module in ((kinds.Acts, one.acts), (kinds.ByHand, one.by_hand)):
+    for protocol, module in ((kinds.Driver, one.acts), (kinds.ByHand, one.by_hand)):
         for name in _public(protocol):
             its, asked = getattr(module, name), getattr(protocol, name, None)
             if inspect.isfunction(asked):
@@ -47,8 +47,8 @@ def test_each_kind_answers_everything(kind: str) -> None:
 
 def test_each_value_answers_everything(tmp_path: Path) -> None:
     """The same questions for all; mypy holds the types against them."""
-    run = Run(engine=("podman",), options=(), image="etcd:v3.5.30")
-    deployments: tuple[Answers, ...] = (
+    run = RunCommand(engine=("podman",), options=(), image="etcd:v3.5.30")
+    deployments: tuple[DeploymentInfo, ...] = (
         ProcessDeployment(config="/c", log="/l"),
         SystemdDeployment(),
         ContainerDeployment(service=SystemdDeployment(), run=run, run_at="/etc/etcd.service:3", command=("etcd",)),
@@ -56,11 +56,11 @@ def test_each_value_answers_everything(tmp_path: Path) -> None:
     )
     assert {type(deployment) for deployment in deployments} == set(get_args(Deployment))
     for deployment in deployments:
-        for question in _public(Answers):
+        for question in _public(DeploymentInfo):
             assert hasattr(deployment, question), (type(deployment), question)
         assert isinstance(deployment.upgrade("3.5.30", "node1"), str)
         assert isinstance(deployment.named, get_args(Named))
-    names: tuple[Names, ...] = tuple(deployment.named for deployment in deployments)
+    names: tuple[DeploymentSpec, ...] = tuple(deployment.named for deployment in deployments)
     assert {type(name) for name in names} == set(get_args(Named)) == set(NAMED.values())
     for name in names:
         written = name.as_written()
@@ -114,4 +114,4 @@ def test_a_toy_kind_is_planned_and_written_out(monkeypatch: pytest.MonkeyPatch) 
         assert line in text
     (step,) = (step for phase in plan.phases for step in phase.steps if step.kind == "fence" and step.member == "m1")
     assert step_kinds.of(step).by_hand(plan, target_of(replace(plan, members=members), step)) == ("shut box1 for r1",)
-    assert kinds.of(toy).fenced_by(Here("node1"), toy) == "the run that shut box1"
+    assert kinds.of(toy).fenced_by(LocalConnection("node1"), toy) == "the run that shut box1"

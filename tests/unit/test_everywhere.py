@@ -4,7 +4,7 @@ import threading
 
 import pytest
 
-from requorum.hosts.parallel import at_once
+from requorum.hosts.parallel import parallel_map
 
 
 def test_all_at_the_same_time_and_in_order() -> None:
@@ -15,8 +15,8 @@ def test_all_at_the_same_time_and_in_order() -> None:
         together.wait()
         return number * number
 
-    assert at_once(act, range(5)) == [0, 1, 4, 9, 16]
-    assert at_once(act, []) == []
+    assert parallel_map(act, range(5)) == [0, 1, 4, 9, 16]
+    assert parallel_map(act, []) == []
 
 
 def test_all_are_let_finish_before_an_error_is_raised() -> None:
@@ -31,5 +31,5 @@ def test_all_are_let_finish_before_an_error_is_raised() -> None:
     for _ in range(200):
         done.clear()
         with pytest.raises(ValueError, match="host 0"):
-            at_once(act, range(4))
+            parallel_map(act, range(4))
         assert sorted(done) == [2, 3]

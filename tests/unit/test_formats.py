@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from requorum.errors import UsageError
-from requorum.hosts.connection import Here
+from requorum.hosts.connection import LocalConnection
 from requorum.operations import records
 from requorum.run.state import journal, lock, takeover
 
@@ -31,12 +31,12 @@ def test_an_old_journal_is_continued_with_named_lines(old_run):
 
 
 def test_a_later_journal_is_refused_and_does_not_count_as_finished(old_run):
-    assert takeover.state_on(Here(), old_run.folder) == journal.FINISHED
+    assert takeover.state_on(LocalConnection(), old_run.folder) == journal.FINISHED
     with old_run.path.open("a") as file:
         file.write('{"schema": "requorum/Journal/v2"}\n')
     with pytest.raises(UsageError, match="Journal/v2"):
         journal.load(old_run.plan.run)
-    assert takeover.state_on(Here(), old_run.folder) == ""
+    assert takeover.state_on(LocalConnection(), old_run.folder) == ""
 
 
 def test_a_record_opens_with_and_without_its_schema(old_run, tmp_path):
@@ -58,4 +58,4 @@ def test_a_later_lock_is_refused(tmp_path):
     assert held["schema"] == "requorum/Lock/v1"
     (tmp_path / "lock.json").write_text(json.dumps(held | {"schema": "requorum/Lock/v2"}))
     with pytest.raises(UsageError, match="Lock/v2"):
-        lock.read_at(Here(), tmp_path / "lock.json")
+        lock.read_at(LocalConnection(), tmp_path / "lock.json")

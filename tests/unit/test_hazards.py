@@ -14,8 +14,8 @@ from requorum.deployments.staticpod import driver as staticpod
 from requorum.deployments.staticpod.values import StaticPodDeployment
 from requorum.deployments.systemd.values import SystemdDeployment
 from requorum.errors import Refused
-from requorum.evidence.model import Binaries, MemberEvidence, Place, Survey
-from requorum.hosts.connection import Here
+from requorum.evidence.model import Binaries, DiskLayout, MemberEvidence, Survey
+from requorum.hosts.connection import LocalConnection
 from requorum.procedures.recover import make_plan
 from requorum.verdict import model
 from requorum.verdict.decide import decide
@@ -69,14 +69,14 @@ class TestForceNewCluster:
         """Of a process, by its line."""
         path = tmp_path / "etcd.yaml"
         path.write_text(f"name: m1\ndata-dir: /d\n# left over\n{text}\n")
-        got = process.read_config(Here(), ProcessDeployment(config=str(path), log="/l"))
+        got = process.read_config(LocalConnection(), ProcessDeployment(config=str(path), log="/l"))
         assert [hazard.where for hazard in got.hazards] == [f"{path}:4"]
 
     def test_in_a_manifest(self, tmp_path: Path) -> None:
         """Of a static pod, by its line."""
         path = tmp_path / "etcd.yaml"
         path.write_text(POD)
-        got = staticpod.read_config(Here(), StaticPodDeployment(manifests=(str(path),), pod="etcd-n1"))
+        got = staticpod.read_config(LocalConnection(), StaticPodDeployment(manifests=(str(path),), pod="etcd-n1"))
         assert [(hazard.kind, hazard.where) for hazard in got.hazards] == [("force-new-cluster", f"{path}:10")]
 
     @pytest.mark.parametrize("line", ["--force-new-cluster=false", "--force-new-cluster=0"])
@@ -248,7 +248,7 @@ class TestVerdict:
     def test_an_empty_dir_that_would_found_an_impostor(self, state: str, others: str, told: str) -> None:
         """Only where others hold data."""
         one = lost(1)
-        assert isinstance(one.place, Place)
+        assert isinstance(one.place, DiskLayout)
         empty = having(
             dataclasses.replace(one, place=dataclasses.replace(one.place, used=0)), state=state, initial_cluster=others
         )

@@ -17,7 +17,7 @@ from requorum.deployments.staticpod.values import StaticPodDeployment
 from requorum.deployments.systemd import unitsettings
 from requorum.deployments.systemd.values import SystemdDeployment
 from requorum.errors import RequorumError
-from requorum.hosts.connection import Here
+from requorum.hosts.connection import LocalConnection
 from requorum.hosts.system import etcd_cmdline, pod_logs
 from tests.fixtures import hostfiles
 
@@ -27,7 +27,7 @@ from .test_static_pods import unit
 
 def config_of(tmp_path, raw):
     (tmp_path / "etcd.yaml").write_bytes(raw)
-    return process.read_config(Here(), ProcessDeployment(config=str(tmp_path / "etcd.yaml"), log="/l"))
+    return process.read_config(LocalConnection(), ProcessDeployment(config=str(tmp_path / "etcd.yaml"), log="/l"))
 
 
 @pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
@@ -120,7 +120,7 @@ def test_env_files_that_systemd_does_not_load(tmp_path):
 
     def read(prefix, *flags):
         return unitsettings.read_config(
-            Here(), SystemdDeployment(unit="u", argv=("etcd", *flags), env_files=(f"{prefix}{path}",))
+            LocalConnection(), SystemdDeployment(unit="u", argv=("etcd", *flags), env_files=(f"{prefix}{path}",))
         )
 
     with pytest.raises(RequorumError, match="No such file"):
@@ -138,7 +138,7 @@ def test_a_huge_file_is_not_read(tmp_path):
     path.touch()
     os.truncate(path, 1 << 40)
     with pytest.raises(hostfile.OverLimit, match="1 MiB"):
-        hostfile.read(Here(), path)
+        hostfile.read(LocalConnection(), path)
 
 
 @pytest.mark.parametrize(
@@ -164,7 +164,7 @@ def test_a_file_over_a_limit_breaks_the_fence_unless_it_is_binary(tmp_path):
         (bytes(size), False),
     ):
         path.write_bytes(raw)
-        assert staticpod._runs(Here(), path, StaticPodDeployment(), "/d") is runs
+        assert staticpod._runs(LocalConnection(), path, StaticPodDeployment(), "/d") is runs
 
 
 def test_kubelet_drop_ins_move_the_pods_and_their_logs(tmp_path):
@@ -172,7 +172,7 @@ def test_kubelet_drop_ins_move_the_pods_and_their_logs(tmp_path):
     (tmp_path / "main").write_text(head + "staticPodPath: /old\npodLogsDir: logs\n")
     (tmp_path / "1.conf").write_text(head + "staticPodPath: /new\ncontainerRuntimeEndpoint: unix:///a\n")
     flags = (f"--config={tmp_path}/main", f"--config_dir={tmp_path}", "--container-runtime-endpoint=unix:///b")
-    found = kubelet.of_unit(Here(), unit(("kubelet", *flags)))
+    found = kubelet.of_unit(LocalConnection(), unit(("kubelet", *flags)))
     assert (str(found.folder), found.socket, found.fault) == ("/new", "/b", "")
     log = tmp_path / "logs/ns_pod_1/etcd/0.log"
     log.parent.mkdir(parents=True)

@@ -5,7 +5,7 @@ import dataclasses
 import pytest
 
 from requorum.errors import Refused
-from requorum.evidence.leftovers import Around, FoundFolder
+from requorum.evidence.leftovers import FoundFolder, Leftovers
 from requorum.evidence.model import LogEvidence, MemberConfig, MemberEvidence, Unknown
 from requorum.procedures.recover import make_plan
 from requorum.verdict import model
@@ -101,7 +101,7 @@ def test_a_copy_that_goes_beyond_the_original() -> None:
 def test_an_old_folder_that_goes_beyond_the_data_dir(further: bool) -> None:
     """An older copy was put in a data dir's place: the one that was moved away tells."""
     old = FoundFolder(path="/srv/old", cluster_id=CLUSTER, member_id=1, last_term=2, last_index=99 if further else 95)
-    first = dataclasses.replace(known(sound(1, 95)), around=Around(folders=(old,)))
+    first = dataclasses.replace(known(sound(1, 95)), around=Leftovers(folders=(old,)))
     verdict = decide(survey(first, known(sound(2)), member(3, db(80, faults=1), Unknown(unknown="gone"))))
     assert verdict.basis is not None
     assert verdict.basis.read == (1 if further else 2)

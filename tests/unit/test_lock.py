@@ -13,7 +13,7 @@ import msgspec
 import pytest
 
 from requorum.errors import Locked, RequorumError
-from requorum.hosts.connection import Here
+from requorum.hosts.connection import LocalConnection
 from requorum.procedures.model import PlanMember
 from requorum.run.state import lock
 
@@ -23,7 +23,7 @@ from .evidence import sound as surveyed
 pytestmark = pytest.mark.timeout(60)
 LOCKER = Path(__file__).with_name("locker.py")
 SECONDS = 20.0
-HERE = Here()
+HERE = LocalConnection()
 
 
 @pytest.fixture

@@ -16,7 +16,7 @@ from requorum.deployments.podvariables import Node
 from requorum.deployments.staticpod import driver as staticpod
 from requorum.deployments.staticpod.values import StaticPodDeployment
 from requorum.errors import RequorumError
-from requorum.hosts.connection import Here
+from requorum.hosts.connection import LocalConnection
 
 PATH = "/etc/kubernetes/manifests/etcd.yaml"
 KUBEADM, JOINED = (
@@ -377,4 +377,4 @@ class TestCopies:
         path = tmp_path / "copy.yaml"
         path.write_bytes(raw)
         deployment = StaticPodDeployment(manifests=("/m/etcd.yaml",), pod="etcd-cp1", node="cp1")
-        assert staticpod._runs(Here(), path, deployment, "/srv/etcd") is runs
+        assert staticpod._runs(LocalConnection(), path, deployment, "/srv/etcd") is runs

@@ -6,8 +6,18 @@ import pytest
 
 from requorum.evidence.majority import outvoted
 from requorum.evidence.merge_plan import Route, routes
-from requorum.evidence.model import Comparison, DbEvidence, Footing, MergedLog, Piece, Run, Stand, Survey, Tail
-from requorum.hosts.connection import Here
+from requorum.evidence.model import (
+    Comparison,
+    DbEvidence,
+    IndexRange,
+    MemberValue,
+    MergedLog,
+    ReplayResult,
+    Survey,
+    WalAlignment,
+    WalSlice,
+)
+from requorum.hosts.connection import LocalConnection
 from requorum.survey.compare.dbs import compare
 from requorum.verdict.decide import decide
 from requorum.verdict.loss.quorum_proof import start_loss
@@ -45,7 +55,7 @@ def test_a_damaged_record_comes_from_another_log() -> None:
 def test_neighbours_of_one_term_prove_it_too() -> None:
     """The other log ends at the damaged record: but it must be of the term of those around it."""
     route = only(routes([member(1, db(90), log(1, 100, hole=95)), member(2, db(80, faults=1), log(2, 95, first=95))]))
-    assert route.pieces[1] == Piece(member="m2", first=95, last=95, why="of term 2, as its neighbours")
+    assert route.pieces[1] == WalSlice(member="m2", first=95, last=95, why="of term 2, as its neighbours")
 
 
 def test_what_nothing_proves_is_said() -> None:
@@ -110,7 +120,9 @@ def test_an_unproven_piece_makes_the_loss_unproven() -> None:
     followed = log(1, 100, hole=95, terms=[(1, 2), (96, 4)])
     members = (member(1, db(90), followed), member(2, db(80, faults=1), log(2, 95, first=95)), evidence.lost(3))
     route = only(routes(members))
-    tail = Tail(from_index=90, to_index=100, to_term=4, revision=100, writes=(Run(first=91, last=100),), doubts=())
+    tail = ReplayResult(
+        from_index=90, to_index=100, to_term=4, revision=100, writes=(IndexRange(first=91, last=100),), doubts=()
+    )
     merged = MergedLog(follows="m1", base="m1", pieces=route.pieces, tail=tail)
     verdict = decide(replace(survey(*members), merged=(merged,)))
     source = verdict.sources[0]
@@ -122,11 +134,13 @@ def test_an_unproven_piece_makes_the_loss_unproven() -> None:
 
 def test_a_log_counts_where_the_db_beside_it_was_altered() -> None:
     """The highest log's own db holds what nobody wrote: the log is replayed onto another's db, and nothing is lost."""
-    broken = replace(db(90), footing=Footing(kind="altered", index=90, why="its revision 7 is another write"))
+    broken = replace(db(90), footing=WalAlignment(kind="altered", index=90, why="its revision 7 is another write"))
     members = (member(1, broken, log(1, 100)), member(2, db(80), log(2, 85)), evidence.lost(3))
     route = only(routes(members))
     assert spans(route) == [("m2", 81, 85), ("m1", 86, 100)]
-    tail = Tail(from_index=80, to_index=100, to_term=2, revision=100, writes=(Run(first=81, last=100),), doubts=())
+    tail = ReplayResult(
+        from_index=80, to_index=100, to_term=2, revision=100, writes=(IndexRange(first=81, last=100),), doubts=()
+    )
     merged = MergedLog(follows="m1", base="m2", pieces=route.pieces, tail=tail)
     verdict = decide(replace(survey(*members), merged=(merged,)))
     assert verdict.kind == "rebuild"
@@ -137,10 +151,10 @@ def test_a_log_counts_where_the_db_beside_it_was_altered() -> None:
 def test_one_wrong_record_against_many_lost_ones(last: int, kind: str) -> None:
     """The only db was altered, and the log has a hole: without that db the writes behind it are lost. Nobody but the operator
     can tell which is worse."""
-    broken = replace(db(90), footing=Footing(kind="altered", index=90, why="its revision 7 is another write"))
-    piece = Piece(member="m1", first=1, last=last, why="the highest log")
-    writes = (Run(first=1, last=last),)
-    tail = Tail(from_index=0, to_index=last, to_term=1, revision=1 + last, writes=writes, doubts=())
+    broken = replace(db(90), footing=WalAlignment(kind="altered", index=90, why="its revision 7 is another write"))
+    piece = WalSlice(member="m1", first=1, last=last, why="the highest log")
+    writes = (IndexRange(first=1, last=last),)
+    tail = ReplayResult(from_index=0, to_index=last, to_term=1, revision=1 + last, writes=writes, doubts=())
     merged = MergedLog(follows="m1", base="", pieces=(piece,), tail=tail)
     only = member(1, broken, log(1, 100, sets=voters((0, (1,)))), of=(1,))
     verdict = decide(replace(survey(only), merged=(merged,)))
@@ -173,14 +187,16 @@ def test_a_quick_reading_compares_what_dbs_of_one_index_say() -> None:
     """Tails are bounds there; but at its own index a db says exactly at which revision it is."""
     doubts = ("counted without reading",)
     members = [member(at, db(90, revision=90 - at % 2), log(at, 100), doubts=doubts) for at in (1, 2)]
-    (comparison,) = compare([*members, member(3, db(80), log(3, 90), doubts=doubts)], lambda _: Here(), in_full=False)
+    (comparison,) = compare(
+        [*members, member(3, db(80), log(3, 90), doubts=doubts)], lambda _: LocalConnection(), in_full=False
+    )
     assert comparison.what == "the revision after entry 90"
     assert [(stand.member, stand.value) for stand in comparison.stands] == [("m1", "89"), ("m2", "90")]
 
 
 def differing(*values: str) -> Survey:
     """Three sound members that hold what ``values`` say."""
-    stands = tuple(Stand(member=f"m{number}", value=value) for number, value in enumerate(values, 1))
+    stands = tuple(MemberValue(member=f"m{number}", value=value) for number, value in enumerate(values, 1))
     compared = (Comparison.records(90, stands),)
     return replace(survey(evidence.sound(1), evidence.sound(2), evidence.sound(3)), compared=compared)
 
@@ -214,7 +230,7 @@ def test_a_tie_that_a_log_settles() -> None:
     tied = differing("a", "b")
     first = tied.members[0]
     assert isinstance(first.db, DbEvidence)
-    altered = Footing(kind="altered", index=90, why="its revision 7 is another write")
+    altered = WalAlignment(kind="altered", index=90, why="its revision 7 is another write")
     known = replace(first, db=replace(first.db, footing=altered))
     verdict = decide(replace(tied, members=(known, *tied.members[1:])))
     assert (verdict.kind, verdict.tie) == ("start as is", "")

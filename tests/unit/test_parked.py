@@ -9,7 +9,7 @@ import pytest
 
 from requorum.deployments import parked_manifests
 from requorum.errors import RequorumError
-from requorum.hosts.connection import Connection, Here
+from requorum.hosts.connection import Connection, LocalConnection
 from requorum.hosts.system import files
 
 ORIGINAL, CHANGED, FOREIGN = b"original", b"changed", b"foreign"
@@ -29,7 +29,7 @@ class Killed(Exception):
     """The process died."""
 
 
-class Mortal(Here):
+class Mortal(LocalConnection):
     """This machine, on which a process dies before its change number ``at``."""
 
     def __init__(self, left: int) -> None:
@@ -122,12 +122,14 @@ def test_killed_between_any_two_changes(manifest: Path, name: str) -> None:
                 died = True
                 deaths += 1
                 assert ORIGINAL in somewhere(manifest), f"lost before change {at}"
-                assert "etcd.yaml" in parked_manifests.names(Here(), manifest.parent), f"not found before change {at}"
-                assert parked_manifests.read(Here(), manifest) in (ORIGINAL, CHANGED)
+                assert "etcd.yaml" in parked_manifests.names(LocalConnection(), manifest.parent), (
+                    f"not found before change {at}"
+                )
+                assert parked_manifests.read(LocalConnection(), manifest) in (ORIGINAL, CHANGED)
                 if step is not release:
                     assert (
                         not (manifest.exists() and manifest.read_bytes() == ORIGINAL)
-                        or parked_manifests.fenced_by(Here(), manifest) == ""
+                        or parked_manifests.fenced_by(LocalConnection(), manifest) == ""
                     )
                 mortal = Mortal(-1)
                 step(mortal, manifest)
@@ -141,7 +143,7 @@ def test_killed_between_any_two_changes(manifest: Path, name: str) -> None:
 
 def test_an_original_that_is_kept_is_no_fence(manifest: Path) -> None:
     """Run A is finished, and the operator has moved all manifests away: nothing of A comes back to life."""
-    here = Here()
+    here = LocalConnection()
     fence(here, manifest)
     lift(here, manifest)
     assert parked_manifests.fenced_by(here, manifest) == ""
@@ -152,7 +154,7 @@ def test_an_original_that_is_kept_is_no_fence(manifest: Path) -> None:
 
 def test_what_somebody_writes_meanwhile_is_not_overwritten(manifest: Path) -> None:
     """A configuration tool writes the manifest while it is fenced: everybody says so, and leaves it as it is."""
-    here = Here()
+    here = LocalConnection()
     fence(here, manifest)
     manifest.write_bytes(FOREIGN)
     for step in (lift, release, fence):
@@ -166,7 +168,7 @@ def test_nothing_passes_through_kubelets_folder(manifest: Path) -> None:
     """Held for another, the original is never where kubelet reads."""
     seen: list[bytes] = []
 
-    class Watching(Here):
+    class Watching(LocalConnection):
         def call(self, function: Any, *args: Any, **kwargs: Any) -> Any:
             result = function(*args, **kwargs)
             seen.extend([manifest.read_bytes()] if manifest.exists() else [])
@@ -190,7 +192,7 @@ def let_go(host: Connection, manifest: Path, run: str) -> None:
 
 def test_shared_by_two_clusters(manifest: Path) -> None:
     """kubelet gets it back when the last run gives it up, whoever that is; to let go twice changes nothing."""
-    here = Here()
+    here = LocalConnection()
     for first, second in (("A", "B"), ("B", "A")):
         parked_manifests.fence_shared(here, manifest, "A")
         parked_manifests.fence_shared(here, manifest, "B")
@@ -207,7 +209,7 @@ def test_shared_by_two_clusters(manifest: Path) -> None:
         assert not parked_manifests.folder_of(manifest.parent).exists()
 
 
-class Interleaved(Here):
+class Interleaved(LocalConnection):
     """Before one of its changes another run does something."""
 
     def __init__(self, at: int, other: Callable[[], None]) -> None:
@@ -225,21 +227,21 @@ class Interleaved(Here):
 @pytest.mark.parametrize("at", range(16))
 def test_two_let_go_at_the_same_time(manifest: Path, at: int) -> None:
     """Wherever the one is when the other does it: kubelet has the manifest in the end, and it is never lost."""
-    parked_manifests.fence_shared(Here(), manifest, "A")
-    parked_manifests.fence_shared(Here(), manifest, "B")
-    let_go(Interleaved(at, lambda: let_go(Here(), manifest, "B")), manifest, "A")
-    let_go(Here(), manifest, "B")
+    parked_manifests.fence_shared(LocalConnection(), manifest, "A")
+    parked_manifests.fence_shared(LocalConnection(), manifest, "B")
+    let_go(Interleaved(at, lambda: let_go(LocalConnection(), manifest, "B")), manifest, "A")
+    let_go(LocalConnection(), manifest, "B")
     assert manifest.read_bytes() == ORIGINAL
-    assert parked_manifests.fences(Here(), manifest) == ()
+    assert parked_manifests.fences(LocalConnection(), manifest) == ()
 
 
 @pytest.mark.parametrize("at", range(16))
 def test_one_comes_when_the_other_goes(manifest: Path, at: int) -> None:
     """Whoever comes holds it once it has looked again, as it does before data moves; and gives it back."""
-    parked_manifests.fence_shared(Here(), manifest, "A")
-    let_go(Interleaved(at, lambda: parked_manifests.fence_shared(Here(), manifest, "B")), manifest, "A")
-    parked_manifests.fence_shared(Here(), manifest, "B")
-    assert parked_manifests.fences(Here(), manifest) == ("B",)
-    assert parked_manifests.read(Here(), manifest) == ORIGINAL
-    let_go(Here(), manifest, "B")
+    parked_manifests.fence_shared(LocalConnection(), manifest, "A")
+    let_go(Interleaved(at, lambda: parked_manifests.fence_shared(LocalConnection(), manifest, "B")), manifest, "A")
+    parked_manifests.fence_shared(LocalConnection(), manifest, "B")
+    assert parked_manifests.fences(LocalConnection(), manifest) == ("B",)
+    assert parked_manifests.read(LocalConnection(), manifest) == ORIGINAL
+    let_go(LocalConnection(), manifest, "B")
     assert manifest.read_bytes() == ORIGINAL

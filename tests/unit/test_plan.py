@@ -11,7 +11,7 @@ from requorum.deployments.staticpod.values import StaticPodDeployment
 from requorum.deployments.systemd.values import SystemdDeployment
 from requorum.errors import NoSource, Refused, UsageError
 from requorum.etcd.binaries import Binaries
-from requorum.evidence.model import DbEvidence, HostEvidence, MemberEvidence, Place, Survey, Unknown
+from requorum.evidence.model import DbEvidence, DiskLayout, HostEvidence, MemberEvidence, Survey, Unknown
 from requorum.procedures import configuration
 from requorum.procedures.model import Plan, PlanMember
 from requorum.procedures.recover import make_plan
@@ -241,7 +241,7 @@ class TestRunbook:
         """It is refused with what to do; left out, nothing is done there, and its log counts as before. Where a copied
         data dir lies does not matter."""
         sick = holed(1)
-        assert isinstance(sick.place, Place)
+        assert isinstance(sick.place, DiskLayout)
         sick = dataclasses.replace(
             sick, place=dataclasses.replace(sick.place, obstacle="it is read-only", remedy="mend it", read_only=True)
         )

@@ -6,7 +6,7 @@ import pytest
 
 from requorum.deployments.systemd.values import SystemdDeployment
 from requorum.errors import RequorumError
-from requorum.evidence.model import Around
+from requorum.evidence.model import Leftovers
 from requorum.procedures import effective_plan, outage
 from requorum.procedures.recover import make_plan
 from requorum.verdict.decide import decide
@@ -30,7 +30,7 @@ from .evidence import GONE, db, lost
 
 TWO = (stopped(1), stopped(2))
 DAMAGED = (damaged(1), damaged(2))
-V2_KEYS = cluster(*DAMAGED, damaged(3, around=Around(v2_keys=1, v2_some=("/flannel",))))
+V2_KEYS = cluster(*DAMAGED, damaged(3, around=Leftovers(v2_keys=1, v2_some=("/flannel",))))
 
 
 def plan_for(surveyed, **options):

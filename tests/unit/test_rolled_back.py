@@ -4,7 +4,7 @@ from dataclasses import replace
 
 import pytest
 
-from requorum.evidence.leftovers import Around, FoundRun
+from requorum.evidence.leftovers import FoundRun, Leftovers
 from requorum.evidence.model import SnapshotEvidence
 from requorum.hosts.connection import Connections
 from requorum.procedures import effective_plan
@@ -35,7 +35,7 @@ SOUND = survey(*map(sound, THREE))
 
 
 def keeping(evidence, *runs):
-    return replace(evidence, members=tuple(replace(member, around=Around(runs=runs)) for member in evidence.members))
+    return replace(evidence, members=tuple(replace(member, around=Leftovers(runs=runs)) for member in evidence.members))
 
 
 def with_snapshot(path, revision, run=RUN):

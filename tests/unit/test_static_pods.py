@@ -20,7 +20,7 @@ from requorum.errors import RequorumError
 from requorum.etcdfiles.protowire import bytes_field
 from requorum.evidence import codec
 from requorum.evidence.model import HostEvidence, MemberEvidence, Service, Unknown
-from requorum.hosts.connection import Here
+from requorum.hosts.connection import LocalConnection
 from requorum.hosts.system import cri, pod_logs
 from requorum.hosts.system.systemd import Unit
 from requorum.inventory import find
@@ -74,7 +74,7 @@ class TestKubelet:
             environment=(("KUBELET_CONFIG_ARGS", "--config=/var/lib/kubelet/config.yaml"),),
             env_files=(str(flags), "-/etc/default/kubelet-that-is-not-there"),
         )
-        assert kubelet._words(Here(), one) == [
+        assert kubelet._words(LocalConnection(), one) == [
             *("/usr/bin/kubelet", "--config=/var/lib/kubelet/config.yaml"),
             *("--container-runtime-endpoint=unix:///run/x.sock", "--hostname-override=CP1", "--v=2"),
         ]
@@ -82,14 +82,14 @@ class TestKubelet:
     def test_a_quote_that_is_not_closed_is_no_bug(self) -> None:
         """systemd takes it, up to the end of the value (extract-word.c, EXTRACT_RELAX); so does this."""
         one = unit(("kubelet", "$EXTRA"), environment=(("EXTRA", "--v=1 --node-labels=x=it's y"),))
-        assert kubelet._words(Here(), one) == ["kubelet", "--v=1", "--node-labels=x=its y"]
+        assert kubelet._words(LocalConnection(), one) == ["kubelet", "--v=1", "--node-labels=x=its y"]
 
     @pytest.mark.parametrize("raw", [b"", b"[", b"- a", b"\xff", b"staticPodPath: /other"])
     def test_any_configuration(self, tmp_path: Path, raw: bytes) -> None:
         """A file that kubelet rejects is reported."""
         path = tmp_path / "config.yaml"
         path.write_bytes(raw)
-        assert str(path) in kubelet.of_unit(Here(), unit(("kubelet", f"--config={path}"))).fault
+        assert str(path) in kubelet.of_unit(LocalConnection(), unit(("kubelet", f"--config={path}"))).fault
 
 
 @pytest.mark.parametrize(

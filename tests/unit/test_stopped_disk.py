@@ -4,14 +4,14 @@ from dataclasses import replace
 
 import pytest
 
-from requorum.evidence.leftovers import Around, FoundRun
-from requorum.evidence.model import Footing, Fork
+from requorum.evidence.leftovers import FoundRun, Leftovers
+from requorum.evidence.model import Fork, WalAlignment
 from requorum.procedures import ahead
 from requorum.verdict.decide import decide
 
 from .evidence import GONE, THREE, alive, db, log, lost, member, peers, sound, survey
 
-REFUTED = Footing(kind="refuted", index=0, why="no entry wrote it")
+REFUTED = WalAlignment(kind="refuted", index=0, why="no entry wrote it")
 
 
 def serving(number, *, last=100, terms=(), members=THREE, **answer):
@@ -125,7 +125,7 @@ def test_the_record_of_a_rebuild_replaces_the_estimate(records, expected):
     rebuilt = []
     for n, (cluster, revision) in enumerate(records, 1):
         run = FoundRun(run="r", path="/r", cluster="c", state="finished", holds=())
-        around = Around(runs=(replace(run, rebuilt_cluster_id=cluster, source_revision=revision),))
+        around = Leftovers(runs=(replace(run, rebuilt_cluster_id=cluster, source_revision=revision),))
         wal = replace(log(n, 53, cluster=0xBAD, near=4), restored_at=3)
         rebuilt.append(replace(member(n, db(53, revision=100), wal, live=alive(n, cluster=0xBAD)), around=around))
     assert row(member(3, db(90), log(3, 90, commit=90)), *rebuilt) == expected

@@ -10,7 +10,7 @@ from requorum.deployments.systemd import driver as systemd
 from requorum.deployments.systemd import exec_line, unitsettings
 from requorum.deployments.systemd.values import SystemdDeployment
 from requorum.errors import RequorumError
-from requorum.hosts.connection import Here
+from requorum.hosts.connection import LocalConnection
 from requorum.hosts.system import systemd as system_systemd
 
 FLAGS = "--name m1 --data-dir /d --listen-client-urls http://127.0.0.1:2379"
@@ -33,7 +33,7 @@ class Made:
             f"DropInPaths={' '.join(map(str, self.drop_ins))}\nMainPID=0\n"
             f"ExecStart={{ path={path} ; argv[]={argv} ; ignore_errors=no ; start_time=[n/a] }}\n{more}"
         )
-        return unitsettings.as_found(Here(), system_systemd._unit("etcd.service", block))
+        return unitsettings.as_found(LocalConnection(), system_systemd._unit("etcd.service", block))
 
     def drop_in(self, text: str) -> Path:
         """One more of them."""
@@ -51,7 +51,7 @@ def unit(tmp_path: Path) -> Made:
 
 def config(deployment: SystemdDeployment) -> MemberConfig:
     """What it says."""
-    return systemd.read_config(Here(), deployment)
+    return systemd.read_config(LocalConnection(), deployment)
 
 
 def refused(deployment: SystemdDeployment) -> str:
@@ -240,7 +240,7 @@ class TestChanges:
         env = unit.folder / "default"
         env.write_text(f'OPTS="{FLAGS} --initial-cluster-state new"\n')
         deployment = unit.show("/usr/bin/etcd $OPTS", more=f"EnvironmentFiles={env} (ignore_errors=no)\n")
-        started = unitsettings.understood(Here(), deployment)
+        started = unitsettings.understood(LocalConnection(), deployment)
         variables, left = systemd._by_words(deployment, started, {"initial-cluster-state": "existing"})
         assert left == {}
         words = exec_line.expanded(["$OPTS"], variables)
@@ -253,7 +253,9 @@ class TestChanges:
         env.write_text(f'# options\nOPTS="{FLAGS} --initial-cluster-state=new"\nX=1\n')
         show = f"EnvironmentFiles={env} (ignore_errors=no)\nEnvironment=OPTS=--name=other\n"
         deployment = unit.show("/usr/bin/etcd $OPTS", more=show)
-        systemd._change(Here(), deployment, "r1", {"initial-cluster-state": "existing", "initial-cluster-token": "t"})
+        systemd._change(
+            LocalConnection(), deployment, "r1", {"initial-cluster-state": "existing", "initial-cluster-token": "t"}
+        )
         got = config(unit.show("/usr/bin/etcd $OPTS", more=show))
         assert (got.name, got.state, got.token, got.hazards) == ("m1", "existing", "t", ())
         assert env.read_text().startswith("# options\nOPTS=")
@@ -268,7 +270,7 @@ class TestChanges:
         """The line that is written is understood as the one before, but for what was changed."""
         unit.lines = [f"ExecStart={line}"]
         deployment = unit.show(" ".join(exec_line.split(line, escapes=True)), path=line.split()[0])
-        before = unitsettings.understood(Here(), deployment).command
+        before = unitsettings.understood(LocalConnection(), deployment).command
         changed = settings.with_flags(before.argv, {"data-dir": "/it's new $x"})
         written = exec_line.joined(before.with_argv(changed, {"ETCD_NAME": "m2"}))
         unit.lines = [f"ExecStart={written}"]

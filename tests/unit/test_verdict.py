@@ -8,29 +8,29 @@ import tracemalloc
 
 import pytest
 
-from requorum.evidence.leftovers import CUT_OFF_LOG, Around, FoundFile
+from requorum.evidence.leftovers import CUT_OFF_LOG, FoundFile, Leftovers
 from requorum.evidence.model import (
     NOT_COMPARED,
     Comparison,
     DbEvidence,
-    Footing,
     Fork,
+    IndexRange,
     LogEvidence,
     MemberConfig,
     MemberEvidence,
+    MemberValue,
     MergedLog,
     Peer,
-    Piece,
     ProcessEvidence,
-    Run,
-    Stand,
+    ReplayResult,
     Survey,
-    Tail,
     Unknown,
+    WalAlignment,
+    WalSlice,
 )
 from requorum.verdict import model
 from requorum.verdict.cluster import force_new_cluster
-from requorum.verdict.cluster.view import electorates
+from requorum.verdict.cluster.view import cluster_views
 from requorum.verdict.decide import decide
 from requorum.verdict.explain.text import cluster_name, loss_text
 from requorum.verdict.loss.quorum_proof import start_loss
@@ -185,13 +185,13 @@ class TestStartAsIs:
     @pytest.mark.parametrize("what", ["commit", "consistent index"])
     def test_committed_beyond_every_log(self, what: str) -> None:
         """(b) A commit or a consistent index that no startable log reaches forbids the start."""
-        ahead = dataclasses.replace(db(120), footing=Footing(kind="beyond", index=100, extra=20))
+        ahead = dataclasses.replace(db(120), footing=WalAlignment(kind="beyond", index=100, extra=20))
         third = member(3, db(90), log(3, 98, hole=40, commit=120)) if what == "commit" else member(3, ahead, GONE)
         verdict = decide(survey(sound(1), sound(2), third))
         assert verdict.kind == model.REBUILD
         assert verdict.no_start_code == "commit-beyond-wals"
 
-    @pytest.mark.parametrize("broken", [db(90, faults=1), db(90, gaps=(Run(first=7, last=8),))])
+    @pytest.mark.parametrize("broken", [db(90, faults=1), db(90, gaps=(IndexRange(first=7, last=8),))])
     def test_db_must_be_whole(self, broken: DbEvidence) -> None:
         """(c) A member whose db is damaged, or lacks revisions, stays behind."""
         verdict = decide(survey(sound(1), sound(2), member(3, broken, log(3, 100))))
@@ -331,7 +331,7 @@ class TestMembership:
         gone = member(1, db(90, of=peers(2, 3, 4)), log(1, 100, commit=96, sets=sets))
         those = [member(n, db(90, of=peers(2, 3, 4)), log(n, 100, commit=96, sets=sets)) for n in (2, 4)]
         alone = log(3, 100, terms=[(1, 2), (99, 3)], commit=99, sets=(*sets, *voters((97, (3, 4)), (98, (3,)))))
-        alone = dataclasses.replace(alone, possible_writes=(Run(first=1, last=96),))
+        alone = dataclasses.replace(alone, possible_writes=(IndexRange(first=1, last=96),))
         forced = member(3, db(90, of=peers(3)), alone)
         fork = Fork(index=97, term=2, groups=(("m1", "m2", "m4"), ("m3",)))
         verdict = decide(dataclasses.replace(survey(gone, those[0], forced, those[1]), forks=(fork,)))
@@ -350,7 +350,7 @@ class TestMembership:
         those = [member(n, db(90, of=peers(2, 3, 4)), log(n, 100, commit=97, sets=sets)) for n in (2, 4)]
         alone = voters((0, (1, 2, 3, 4)), (96, (2, 3, 4)), (97, (3, 4)), (98, (3,)))
         theirs = log(3, 100, terms=[(1, 2), (99, 3)], commit=99, sets=alone)
-        theirs = dataclasses.replace(theirs, possible_writes=(Run(first=1, last=95),))
+        theirs = dataclasses.replace(theirs, possible_writes=(IndexRange(first=1, last=95),))
         forced = member(3, db(90, of=peers(3)), theirs)
         names = ("m1", "m2", "m4") if whole else ("m2", "m4")
         fork = Fork(index=96, term=2, groups=(names, ("m3",)))
@@ -401,7 +401,7 @@ class TestMembership:
         assert verdict.sources[0].loss.at_most == 3
         before = member(3, its_db, log(73, 40, cluster=FOREIGN, sets=voters((0, (71, 72, 73)))))
         assert start_loss(decide(survey(sound(1), sound(2), before)).basis).at_most == 40, "it was made anew beside it"
-        same = tuple(Stand(member=f"m{number}", value="a") for number in (1, 3))
+        same = tuple(MemberValue(member=f"m{number}", value="a") for number in (1, 3))
         rebuilt = Comparison.records(its_db.revision, same)
         beside = dataclasses.replace(survey(sound(1), sound(2), before), compared=(rebuilt,))
         assert start_loss(decide(beside).basis).at_most == 10, "it was rebuilt from its db, without its log's end"
@@ -468,7 +468,7 @@ class TestMembership:
         """A member without a log is known by its peer URL in its db."""
         verdict = decide(survey(sound(1), holed(2), member(3, db(95), GONE)))
         assert verdict.unsurveyed == ()
-        assert electorates(survey(member(3, db(95), GONE)))[0].voters == (1, 2, 3)
+        assert cluster_views(survey(member(3, db(95), GONE)))[0].voters == (1, 2, 3)
 
 
 class TestAlive:
@@ -584,7 +584,7 @@ class TestLoss:
     def test_the_last_entry_is_damaged(self) -> None:
         """An unreadable entry is counted where it is the last one, too: its commit says that it was acknowledged."""
         its_log = log(1, 99, commit=100, sets=voters((0, (1,))), refusals=("entry 100 is damaged",))
-        its_log = dataclasses.replace(its_log, unreadable=(Run(first=100, last=100),))
+        its_log = dataclasses.replace(its_log, unreadable=(IndexRange(first=100, last=100),))
         loss = best(decide(survey(member(1, db(90, of=peers(1)), its_log, of=(1,))))).loss
         assert loss.at_most == 1
         assert not loss.proven_none
@@ -802,7 +802,7 @@ def test_builders_are_plausible() -> None:
     one = holed(1, hole=95)
     assert isinstance(one.log, LogEvidence)
     assert [(run.first, run.last) for run in one.log.runs] == [(1, 94), (96, 100)]
-    assert isinstance(one.tail, Tail)
+    assert isinstance(one.tail, ReplayResult)
     assert (one.tail.from_index, one.tail.to_index, one.tail.revision) == (90, 94, 94)
     assert isinstance(lost(1).tail, Unknown)
 
@@ -816,7 +816,7 @@ class TestAnotherLife:
         saved = dataclasses.replace(snapshot(350, peers(1, 2, 3)), found=found)
         differ = Comparison.records(
             90,
-            (Stand(member="m1", value="1f"), Stand(member=saved.name, value="2a")),
+            (MemberValue(member="m1", value="1f"), MemberValue(member=saved.name, value="2a")),
         )
         return dataclasses.replace(survey(sound(1), sound(2), sound(3), snapshots=[saved]), compared=(differ,))
 
@@ -904,7 +904,11 @@ def test_a_backup_that_was_restored_on_one_member_alone(joined: bool, reached: i
     last = reached + 6 if joined else 3
     first = restored(member(1, db(last, revision=57 + last), log(1, last, commit=last)), 3)
     others = [restored(member(n, db(reached + 6, revision=reached), log(n, reached + 6)), 0) for n in (2, 3)]
-    stands = (Stand(member="m1", value="a"), Stand(member="m2", value="b"), Stand(member="m3", value="b"))
+    stands = (
+        MemberValue(member="m1", value="a"),
+        MemberValue(member="m2", value="b"),
+        MemberValue(member="m3", value="b"),
+    )
     other = Comparison.records(min(60, reached), stands)
     verdict = decide(dataclasses.replace(survey(first, *others), compared=(other,)))
     assert (verdict.rule, verdict.kind) == ("H", model.UNDECIDED), verdict.summary
@@ -942,12 +946,12 @@ def test_a_forced_history_that_goes_furthest_beside_the_two_others() -> None:
     """They hold nothing behind where it parted but a new leader's entry: both show that nothing else was acknowledged."""
     sets = voters((0, THREE), (100, (1, 3)), (101, (3,)))
     its_log = log(3, 104, terms=[(1, 2), (102, 4)], sets=sets, commit=104)
-    its_log = dataclasses.replace(its_log, possible_writes=(Run(first=1, last=99),))
+    its_log = dataclasses.replace(its_log, possible_writes=(IndexRange(first=1, last=99),))
     forced = member(3, db(99, revision=98), its_log)
     others = []
     for number in (1, 2):
         quiet = log(number, 100, terms=[(1, 2)], commit=99)
-        quiet = dataclasses.replace(quiet, possible_writes=(Run(first=1, last=99),))
+        quiet = dataclasses.replace(quiet, possible_writes=(IndexRange(first=1, last=99),))
         others.append(member(number, db(99, revision=98), quiet))
     fork = Fork(index=100, term=2, groups=(("m1", "m2"), ("m3",)))
     verdict = decide(dataclasses.replace(survey(*others, forced), forks=(fork,)))
@@ -1045,16 +1049,18 @@ def test_one_that_was_restored_by_hand_beside_one_that_lags(last: int, unproven:
 
 def test_a_log_that_etcd_has_cut_off_before_what_its_db_holds() -> None:
     """What is left of the log speaks against the db; but what it lacks is what was cut off, and more may have been."""
-    altered = Footing(kind="altered", index=100, why="its revision 102 is a write that no entry of the log made")
+    altered = WalAlignment(kind="altered", index=100, why="its revision 102 is a write that no entry of the log made")
     its_log = log(1, 100, sets=voters((0, (1,))))
     only = member(1, dataclasses.replace(db(100, revision=102), footing=altered), its_log, of=(1,))
-    tail = Tail(from_index=0, to_index=100, to_term=2, revision=100, writes=(Run(first=1, last=100),), doubts=())
-    merged = MergedLog(follows="m1", base="", pieces=(Piece(member="m1", first=1, last=100, why=""),), tail=tail)
+    tail = ReplayResult(
+        from_index=0, to_index=100, to_term=2, revision=100, writes=(IndexRange(first=1, last=100),), doubts=()
+    )
+    merged = MergedLog(follows="m1", base="", pieces=(WalSlice(member="m1", first=1, last=100, why=""),), tail=tail)
     verdict = decide(dataclasses.replace(survey(only), merged=(merged,)))
     assert verdict.sources[0].loss.at_most == 0
     assert not verdict.sources[0].loss.unproven, "nothing has cut the log"
     cut = FoundFile(path="/d/member/wal/0.wal.broken", kind=CUT_OFF_LOG, inside=True)
-    only = dataclasses.replace(only, around=Around(files=(cut,)))
+    only = dataclasses.replace(only, around=Leftovers(files=(cut,)))
     verdict = decide(dataclasses.replace(survey(only), merged=(merged,)))
     assert verdict.kind == "undecided"
     assert verdict.rule_code == "altered-db-ahead"
@@ -1068,7 +1074,7 @@ def test_what_only_the_second_computation_finds_is_in_the_table() -> None:
     sets = voters((0, (1, 2, 3, 4)), (96, (2, 3, 4)))
     gone = member(1, db(90), log(1, 103, commit=96, sets=sets), of=(1, 2, 3, 4))
     left = member(4, db(90), log(4, 100, commit=96, sets=sets), of=(1, 2, 3, 4))
-    stands = (Stand(member="m1", value="a"), Stand(member="m4", value="a"))
+    stands = (MemberValue(member="m1", value="a"), MemberValue(member="m4", value="a"))
     same = (Comparison.records(90, stands),)
     verdict = decide(dataclasses.replace(survey(gone, lost(2), lost(3), left), compared=same))
     assert verdict.kind == "undecided"
@@ -1179,7 +1185,7 @@ def test_a_snapshot_that_is_ahead_of_what_serves() -> None:
 
 def test_an_unproven_promise_is_not_made_beside_a_db_that_does_not_count() -> None:
     """Its db is not its log's, and too few others are left to tell which of the two is the cluster's."""
-    foreign = dataclasses.replace(db(200), footing=Footing(kind="refuted", index=0, why="of another life"))
+    foreign = dataclasses.replace(db(200), footing=WalAlignment(kind="refuted", index=0, why="of another life"))
     verdict = decide(survey(member(1, foreign, log(1, 100)), lost(2), lost(3)))
     assert not any(source.loss.known for source in verdict.sources)
     beside = decide(survey(member(1, foreign, log(1, 100)), sound(2), lost(3)))
@@ -1194,8 +1200,8 @@ def test_an_unproven_promise_is_not_made_beside_a_db_that_does_not_count() -> No
 @pytest.mark.parametrize(("value", "rule"), [("1f", "J"), ("2e", "H")])
 def test_a_db_that_does_not_count_holds_nothing_more(value: str, rule: str) -> None:
     """What it holds is in another's db: nothing is to be feared for it. Nothing is known where they differ."""
-    refuted = dataclasses.replace(db(200), footing=Footing(kind="refuted", index=0, why="of another life"))
-    stands = (Stand(member="m1", value="1f"), Stand(member="m2", value=value))
+    refuted = dataclasses.replace(db(200), footing=WalAlignment(kind="refuted", index=0, why="of another life"))
+    stands = (MemberValue(member="m1", value="1f"), MemberValue(member="m2", value=value))
     evidence = survey(member(1, refuted, log(1, 100)), sound(2), lost(3))
     same = Comparison.records(refuted.revision, stands)
     verdict = decide(dataclasses.replace(evidence, compared=(same,)))
@@ -1282,8 +1288,8 @@ def test_a_restored_disk_of_another_history_holds_what_it_was_restored_from() ->
 
     members = (restored(1, 200, 220), restored(2, 8, 171), restored(3, 8, 171))
     apart = Fork(index=4, term=2, groups=(("m1",), ("m2", "m3")))
-    same = tuple(Stand(member=f"m{number}", value="a") for number in (1, 2, 3))
-    differ = (Stand(member="m1", value="b"), *same[1:])
+    same = tuple(MemberValue(member=f"m{number}", value="a") for number in (1, 2, 3))
+    differ = (MemberValue(member="m1", value="b"), *same[1:])
     compared = (
         Comparison.records(21, same),
         Comparison.records(171, differ),
@@ -1304,7 +1310,7 @@ def test_a_disk_that_was_restored_with_its_revision_raised_holds_no_more() -> No
 
 
 def _untied(held: str, its: str, revision: int) -> tuple[Comparison, ...]:
-    stands = (Stand(member="m3", value=held), Stand(member="m1", value=its))
+    stands = (MemberValue(member="m3", value=held), MemberValue(member="m1", value=its))
     return (Comparison.records(revision, stands),)
 
 
@@ -1325,7 +1331,7 @@ def test_a_disk_that_no_log_ties_to_the_others(held: str, its: str, rule: str) -
 def test_a_disk_that_could_not_be_compared() -> None:
     """Nobody knows what it holds: that is said, and it is not replaced without a word."""
     serving = [dataclasses.replace(member(n, db(300), log(n, 310, first=200)), live=alive(n)) for n in (1, 2)]
-    same = tuple(Stand(member=name, value="the same") for name in ("m3", "m1"))
+    same = tuple(MemberValue(member=name, value="the same") for name in ("m3", "m1"))
     untied = (Comparison(what=NOT_COMPARED, stands=same),)
     told = dataclasses.replace(survey(*serving, member(3, db(90), log(3, 100))), untied=untied)
     assert "data-not-compared" in finding_codes(decide(told), "m3")
@@ -1375,9 +1381,9 @@ def test_a_snapshot_whose_checksum_is_wrong(revision: int, rule: str) -> None:
 @pytest.mark.parametrize(("altered", "code"), [(False, "snapshot-other-incarnation"), (True, "")])
 def test_an_older_snapshot_with_other_records(altered: bool, code: str) -> None:
     """Its lower revision does not make it an earlier state of these disks, unless the db it differs from is the wrong one."""
-    its_db = dataclasses.replace(db(90), footing=Footing(kind="altered" if altered else "records", index=90))
+    its_db = dataclasses.replace(db(90), footing=WalAlignment(kind="altered" if altered else "records", index=90))
     saved = snapshot(60)
-    differ = Comparison.records(60, (Stand(member="m1", value="a"), Stand(member=saved.name, value="b")))
+    differ = Comparison.records(60, (MemberValue(member="m1", value="a"), MemberValue(member=saved.name, value="b")))
     evidence = survey(member(1, its_db, log(1, 100)), lost(2), lost(3), snapshots=[saved])
     assert named(decide(dataclasses.replace(evidence, compared=(differ,))), saved.name).loss.unknown_code == code
 
@@ -1387,7 +1393,9 @@ def test_snapshot_writes_that_no_db_has_applied(born_term: int, revision: int, l
     """They count as lost only if a member was emptied: it may have voted twice, so the WALs may have other writes."""
     third = member(3, db(90), dataclasses.replace(log(3, 100), born_term=born_term, founders=THREE))
     saved = snapshot(revision)
-    same = Comparison.records(min(revision, 90), (Stand(member="m1", value="a"), Stand(member=saved.name, value="a")))
+    same = Comparison.records(
+        min(revision, 90), (MemberValue(member="m1", value="a"), MemberValue(member=saved.name, value="a"))
+    )
     verdict = decide(dataclasses.replace(survey(sound(1), sound(2), third, snapshots=[saved]), compared=(same,)))
     loss = named(verdict, "m1: db + own log").loss
     assert (loss.at_most, loss.unproven_code) == (lost_writes, "snapshot-unconfirmed" if lost_writes else "")
@@ -1398,7 +1406,7 @@ def test_a_db_of_a_later_term_than_its_truncated_wal() -> None:
     """The term makes the db look contradicted, but it has a write that the two others lack: they do not simply start."""
     terms = [(1, 2), (95, 3)]
     others = [member(n, db(90), log(n, 100, terms=terms)) for n in (1, 2)]
-    ahead = dataclasses.replace(db(101, term=3), footing=Footing(kind="beyond", index=93, extra=7))
+    ahead = dataclasses.replace(db(101, term=3), footing=WalAlignment(kind="beyond", index=93, extra=7))
     verdict = decide(survey(*others, member(3, ahead, log(3, 93, refusals=("it would swallow writes",)))))
     assert verdict.no_start_code == "commit-beyond-wals"
     assert best(verdict).id == "m3: bare db"

@@ -13,7 +13,7 @@ from requorum.errors import RequorumError
 from requorum.etcdfiles import messages, protowire
 from requorum.etcdfiles.faults import EtcdFileError
 from requorum.etcdfiles.protowire import WireError
-from requorum.evidence.model import Run, TermRun, Unknown
+from requorum.evidence.model import IndexRange, TermRange, Unknown
 from requorum.hosts.rpc import codec
 from requorum.hosts.system import commands
 
@@ -24,7 +24,7 @@ PLAIN = (
     | st.text()
     | st.binary()
     | st.just(Path("/a b"))
-    | st.just(Run(first=1, last=2))
+    | st.just(IndexRange(first=1, last=2))
 )
 VALUES = st.recursive(
     PLAIN,
@@ -72,7 +72,7 @@ def test_only_values_are_built(name: str) -> None:
 def test_a_field_too_many() -> None:
     """A value with fields that it has not is a fault."""
     with pytest.raises(codec.WireFault):
-        codec.decode({"class": f"{TermRun.__module__}:TermRun", "fields": {"first": 1, "other": 2}})
+        codec.decode({"class": f"{TermRange.__module__}:TermRun", "fields": {"first": 1, "other": 2}})
 
 
 @pytest.mark.parametrize(

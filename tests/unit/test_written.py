@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from requorum.evidence.leftovers import Around, Written
+from requorum.evidence.leftovers import Leftovers, ServerLogMarks
 from requorum.survey.readers import server_log
 from requorum.verdict.decide import decide
 from tests.unit import evidence
@@ -50,12 +50,12 @@ def test_only_what_was_written_since_the_last_start(lines: list[str], tmp_path: 
     """What came before may be of another life; a client's words are none of etcd's."""
     path = tmp_path / "etcd.log"
     path.write_text("\n".join([*lines, "{", "not a line of etcd's"]))
-    assert server_log.read(("file", str(path))) == Written(
+    assert server_log.read(("file", str(path))) == ServerLogMarks(
         member_id=0x8E9E05C52164694D, index=102, revision=40, where=str(path)
     )
-    assert server_log.told(lines[4:], "x") == Written(), "its start is not among them"
-    assert server_log.read(("file", str(tmp_path / "gone"))) == Written()
-    assert server_log.read(()) == Written()
+    assert server_log.told(lines[4:], "x") == ServerLogMarks(), "its start is not among them"
+    assert server_log.read(("file", str(tmp_path / "gone"))) == ServerLogMarks()
+    assert server_log.read(()) == ServerLogMarks()
 
 
 def test_disks_that_end_before_what_etcd_wrote() -> None:
@@ -63,8 +63,8 @@ def test_disks_that_end_before_what_etcd_wrote() -> None:
     members = [evidence.sound(number) for number in (1, 2, 3)]
 
     def verdict(index: int, revision: int, member: int = 1) -> str:
-        said = Written(member_id=member, index=index, revision=revision, where="the journal of etcd.service")
-        wrote = Around(written=said)
+        said = ServerLogMarks(member_id=member, index=index, revision=revision, where="the journal of etcd.service")
+        wrote = Leftovers(written=said)
         decided = decide(evidence.survey(replace(members[0], around=wrote), *members[1:]))
         dangers = [finding.code for finding in decided.findings if finding.level == "danger"]
         assert bool(dangers) == (decided.kind == "rebuild")
@@ -79,10 +79,10 @@ def test_disks_that_end_before_what_etcd_wrote() -> None:
 
 def test_a_log_that_cannot_be_read_is_named(tmp_path: Path) -> None:
     """One that is not there is none; one that is, and cannot be read, may tell of a loss."""
-    assert server_log.read(("file", str(tmp_path / "none.log"))) == Written()
+    assert server_log.read(("file", str(tmp_path / "none.log"))) == ServerLogMarks()
     told = server_log.read(("file", str(tmp_path)))
     assert told.unread == f"{tmp_path} cannot be read: not a regular file"
-    member = replace(evidence.sound(1), around=Around(written=told))
+    member = replace(evidence.sound(1), around=Leftovers(written=told))
     (finding,) = [
         finding for finding in decide(evidence.survey(member)).findings if finding.code == "server-log-not-read"
     ]

@@ -17,7 +17,7 @@ from click.core import ParameterSource
 from requorum.cli import auth_options, completion
 
 if TYPE_CHECKING:
-    from requorum.operations.hosts import Where
+    from requorum.operations.hosts import HostSelection
 
 F = TypeVar("F", bound=Callable[..., Any])
 JSONPATH = "jsonpath="
@@ -98,7 +98,7 @@ def _seconds(
     return seconds
 
 
-def again(where: Where, powered_off: Sequence[str] = ()) -> list[str]:
+def again(where: HostSelection, powered_off: Sequence[str] = ()) -> list[str]:
     """The options that name the same hosts once more, as far as they were typed."""
     words = _given(
         ("-i", str(where.inventory_path or "") if where.typed else ""),
@@ -130,10 +130,10 @@ def _given(*pairs: tuple[str, str]) -> list[str]:
 
 
 def where(func: F) -> F:
-    """All that says which hosts are meant, and which cluster on them; the command gets one :class:`Where`."""
+    """All that says which hosts are meant, and which cluster on them; the command gets one :class:`HostSelection`."""
 
     @functools.wraps(func)
-    def wrapped(*args: Any, where: Where, cluster: str, **others: Any) -> Any:
+    def wrapped(*args: Any, where: HostSelection, cluster: str, **others: Any) -> Any:
         from requorum.cli.terminal import host_options
 
         where = replace(where, cluster=cluster, etcd_auth=auth_options.take(others))
@@ -155,7 +155,8 @@ def where(func: F) -> F:
 
 
 def hosts(func: F) -> F:
-    """``-i``, ``--hosts`` and what goes with them; the command gets one :class:`Where`. ``-b`` is taken because whoever runs
+    """``-i``, ``--hosts`` and what goes with them; the command gets one :class:`HostSelection`. ``-b`` is taken because
+    whoever runs
     Ansible types it: a user who is not root becomes it by sudo in any case."""
 
     @functools.wraps(func)
@@ -172,10 +173,10 @@ def hosts(func: F) -> F:
         **others: Any,
     ) -> Any:
         from requorum.cli.terminal import console as terminal_console
-        from requorum.operations.hosts import Where
+        from requorum.operations.hosts import HostSelection
 
         source = click.get_current_context().get_parameter_source("inventory_path")
-        at = Where(
+        at = HostSelection(
             inventory_path=inventory_path,
             hosts=hosts,
             user=user,

@@ -19,7 +19,7 @@ from requorum.inventory import find
 from requorum.operations import hosts, plan, runs
 from requorum.operations import replace as replacement
 from requorum.operations import survey as surveys
-from requorum.operations.hosts import Where
+from requorum.operations.hosts import HostSelection
 from requorum.procedures import gates, names
 from requorum.proof import access, advice
 from requorum.reports.survey import SurveyAndVerdict
@@ -30,7 +30,7 @@ from requorum.verdict import model
 
 @dataclass(slots=True)
 class _Answers:
-    where: Where
+    where: HostSelection
     powered_off: list[str] = field(default_factory=list)
     snapshots: list[str] = field(default_factory=list)
     off_hosts: list[str] = field(default_factory=list)
@@ -46,7 +46,7 @@ class _Answers:
         return [*self.hosts, *options.sources_again(snapshots=self.snapshots)]
 
 
-def walk(where: Where) -> int:
+def walk(where: HostSelection) -> int:
     """From the first question to the proof; returns the exit code of what was done."""
     _say("Nothing is changed before you say so. Enter alone is always the careful answer.")
     said = _Answers(_hosts(where))
@@ -90,7 +90,7 @@ def walk(where: Where) -> int:
     return errors.DONE_WITH_WARNINGS if code or checked else errors.DONE  # 1 would say that nothing was changed
 
 
-def _hosts(where: Where) -> Where:
+def _hosts(where: HostSelection) -> HostSelection:
     if where.given or any(Path(name).is_file() for name in find.DEFAULTS):
         return where
     for _ in range(confirm.TRIES):
@@ -126,7 +126,7 @@ def _survey(said: _Answers) -> SurveyAndVerdict:
     return judged
 
 
-def _offer_login(answers: _Answers, world: hosts.World, survey: Survey) -> None:
+def _offer_login(answers: _Answers, world: hosts.ClusterAccess, survey: Survey) -> None:
     """Offer the password prompt, once, if the cluster needs credentials and none were given."""
     if answers.login_offered or not (problem := access.check_on_disk(survey, world.connections)):
         return

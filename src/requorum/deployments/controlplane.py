@@ -15,7 +15,7 @@ from requorum.deployments.kubelet import Kubelet
 from requorum.deployments.staticpod.values import ControlPod
 from requorum.errors import RequorumError, Unreachable
 from requorum.hosts.connection import Connection
-from requorum.hosts.parallel import at_once
+from requorum.hosts.parallel import parallel_map
 from requorum.hosts.system import cri, net, processes
 
 PROGRAMS = ("kube-apiserver", "kube-controller-manager", "kube-scheduler")
@@ -103,7 +103,7 @@ def stop(
             time.sleep(0.2)
             host.call(processes.stop_commands, lines, programs, grace)  # kubelet may have begun it with its last breath
 
-    at_once(wait_gone, pods)
+    parallel_map(wait_gone, pods)
 
 
 def _running(host: Connection, pod: ControlPod) -> tuple[str, ...]:

@@ -27,7 +27,7 @@ D = TypeVar("D", bound=Deployment)
 D_contra = TypeVar("D_contra", bound=Deployment, contravariant=True)
 
 
-class Acts(Protocol[D_contra]):
+class Driver(Protocol[D_contra]):
     """What each kind can do; the modules say how. ``STARTS_AT_ONCE``: its supervisor starts it as soon as its configuration is
     back."""
 
@@ -84,7 +84,7 @@ class ByHand(Protocol[D_contra]):
 class Kind(Generic[D_contra]):
     """What can be done with a deployment, and what is typed for it by hand."""
 
-    acts: Acts[D_contra]
+    acts: Driver[D_contra]
     by_hand: ByHand[D_contra]
 
 
@@ -101,7 +101,7 @@ KINDS: dict[str, Kind[Never]] = {
 """By the ``kind`` of the deployments that each is for."""
 
 
-def of(deployment: D) -> Acts[D]:
+def of(deployment: D) -> Driver[D]:
     """What can be done with a deployment."""
     return _kind(deployment).acts
 

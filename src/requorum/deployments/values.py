@@ -27,7 +27,7 @@ NAMED: Mapping[str, type[NamedProcess | NamedUnit | NamedPod]] = {
 """By the word that an inventory has for each."""
 
 
-class Names(Protocol):
+class DeploymentSpec(Protocol):
     """What a deployment answers that an inventory names."""
 
     @property
@@ -42,7 +42,7 @@ class Names(Protocol):
         """How requorum's own inventory writes it; empty for the usual unit."""
 
 
-class Answers(Protocol):
+class DeploymentInfo(Protocol):
     """What a deployment answers that was found on a host."""
 
     @property

@@ -50,7 +50,7 @@ class Binaries:
         return self.etcd.startswith("/proc/")
 
 
-@timeouts.made_of_parts
+@timeouts.composite
 def find(folders: Sequence[Path | str], *, of_image: bool = False) -> Binaries:
     """The programs in the first folder that has ``etcd``; raises RequorumError when one is missing or does not run. In an
     image of 3.5 etcdutl may be missing: etcdctl stands for it. A script of that name that starts a container is none: asked
@@ -106,7 +106,7 @@ _VERSIONS: dict[Any, str] = {}
 """What programs said of themselves, by their path and the state of their file: a Go program takes long to start."""
 
 
-@timeouts.made_of_parts
+@timeouts.composite
 def version_of(argv: Sequence[str | Path]) -> str:
     """The version that a program prints first; one that has not changed since is not asked again."""
     stamp = commands.stamp_of(argv[0])

@@ -31,8 +31,8 @@ def client_flags(endpoint: str, ca: str, cert: str, key: str) -> list[str]:
     return flags
 
 
-@timeouts.made_of_parts
-@timeouts.within(7200.0)
+@timeouts.composite
+@timeouts.time_limit(7200.0)
 def ctl(
     binaries: Binaries,
     flags: Sequence[str],
@@ -56,8 +56,8 @@ def ctl(
     return commands.run(argv, seconds=seconds + dial + 2, env=env, cwd=cwd).out
 
 
-@timeouts.made_of_parts
-@timeouts.within(7200.0)
+@timeouts.composite
+@timeouts.time_limit(7200.0)
 def ctl_json(
     binaries: Binaries,
     flags: Sequence[str],

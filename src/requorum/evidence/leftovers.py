@@ -113,7 +113,7 @@ class Unread:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Written:
+class ServerLogMarks:
     """The last entry that a member's etcd knew to be committed, and the highest revision that it had, by what it wrote in its
     own log (``where``) since its last start, as member ``member_id``; 0 where it wrote of none. ``unread``: why that log, which
     is there, could not be read."""
@@ -126,7 +126,7 @@ class Written:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Around:
+class Leftovers:
     """All of that for one member. ``v2_keys`` counts the keys of the v2 API, which no db holds; ``v2_some`` names a few."""
 
     files: tuple[FoundFile, ...] = ()
@@ -136,4 +136,4 @@ class Around:
     v2_keys: int = 0
     v2_some: tuple[str, ...] = ()
     unread: tuple[Unread, ...] = ()
-    written: Written = Written()
+    written: ServerLogMarks = ServerLogMarks()

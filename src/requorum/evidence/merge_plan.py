@@ -17,13 +17,13 @@ from dataclasses import dataclass, replace
 
 from requorum.evidence.model import (
     DbEvidence,
-    Footing,
     Fork,
+    IndexRange,
     LogEvidence,
     MemberEvidence,
-    Piece,
-    Run,
-    TermRun,
+    TermRange,
+    WalAlignment,
+    WalSlice,
 )
 from requorum.evidence.ranges import minus
 from requorum.evidence.timelines import agrees, heads
@@ -40,7 +40,7 @@ class Route:
     from_index: int
     to_index: int
     to_term: int
-    pieces: tuple[Piece, ...]
+    pieces: tuple[WalSlice, ...]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -139,23 +139,23 @@ _NO_BASE = ("refuted", "unclear")
 
 def _kind(member: MemberEvidence) -> str:
     footing = member.readable_db.footing if member.readable_db else None
-    return footing.kind if isinstance(footing, Footing) else ""
+    return footing.kind if isinstance(footing, WalAlignment) else ""
 
 
-def _term_at(stretches: Iterable[_Stretch | TermRun], index: int) -> int:
+def _term_at(stretches: Iterable[_Stretch | TermRange], index: int) -> int:
     return next((stretch.term for stretch in stretches if stretch.first <= index <= stretch.last), 0)
 
 
 def _route(follows: str, base: MemberEvidence | None, index: int, stretches: Sequence[_Stretch]) -> Route | None:
     """From entry ``index`` on as far as there is no gap."""
-    pieces: list[Piece] = []
+    pieces: list[WalSlice] = []
     term, to = 0, index
     for stretch in sorted(stretches, key=lambda stretch: stretch.first):
         if stretch.last <= to:
             continue
         if stretch.first > to + 1:
             break
-        piece = Piece(member=stretch.member, first=to + 1, last=stretch.last, why=stretch.why, proven=stretch.proven)
+        piece = WalSlice(member=stretch.member, first=to + 1, last=stretch.last, why=stretch.why, proven=stretch.proven)
         before = pieces[-1] if pieces else None
         if before is not None and replace(before, first=piece.first, last=piece.last) == piece:
             pieces[-1] = replace(before, last=piece.last)
@@ -197,14 +197,16 @@ def _history(followed: MemberEvidence, others: Sequence[MemberEvidence]) -> list
     return sorted(known, key=lambda stretch: stretch.first)
 
 
-def _gaps(known: Sequence[_Stretch], followed: MemberEvidence) -> list[tuple[Run, tuple[int, int]]]:
+def _gaps(known: Sequence[_Stretch], followed: MemberEvidence) -> list[tuple[IndexRange, tuple[int, int]]]:
     """What is missing below the last entry, with the terms before and behind it (0 where nothing comes before)."""
     last = _log(followed).last_index
-    missing = minus([Run(first=1, last=last)], [Run(first=stretch.first, last=stretch.last) for stretch in known])
+    missing = minus(
+        [IndexRange(first=1, last=last)], [IndexRange(first=stretch.first, last=stretch.last) for stretch in known]
+    )
     return [(gap, (_term_at(known, gap.first - 1), _term_at(known, gap.last + 1) or _NO_TERM)) for gap in missing]
 
 
-def last_shared(runs: Iterable[TermRun], others: Sequence[_Stretch | TermRun]) -> int:
+def last_shared(runs: Iterable[TermRange], others: Sequence[_Stretch | TermRange]) -> int:
     """The last index at which two logs hold an entry of the same term: they are the same up to it. 0 when there is none."""
     index = 0
     for run in runs:
@@ -215,7 +217,7 @@ def last_shared(runs: Iterable[TermRun], others: Sequence[_Stretch | TermRun]) -
     return index
 
 
-def _contradicts(runs: Sequence[TermRun], known: Sequence[_Stretch], index: int) -> bool:
+def _contradicts(runs: Sequence[TermRange], known: Sequence[_Stretch], index: int) -> bool:
     """Whether a log differs below an entry that it shares: then they are not of one raft group, whatever their ids say."""
     for run in runs:
         for stretch in known:
@@ -227,11 +229,11 @@ def _contradicts(runs: Sequence[TermRun], known: Sequence[_Stretch], index: int)
 
 def _missing(other: MemberEvidence, known: Sequence[_Stretch], first: int, last: int, why: str) -> list[_Stretch]:
     """What a log holds from ``first`` to ``last`` that is not known yet."""
-    have = [Run(first=stretch.first, last=stretch.last) for stretch in known]
+    have = [IndexRange(first=stretch.first, last=stretch.last) for stretch in known]
     return [
         _Stretch(first=gap.first, last=gap.last, term=run.term, member=other.name, why=why)
         for run in _log(other).runs
-        for gap in minus([Run(first=max(run.first, first), last=min(run.last, last))], have)
+        for gap in minus([IndexRange(first=max(run.first, first), last=min(run.last, last))], have)
     ]
 
 
@@ -245,10 +247,10 @@ def _nearest(base: MemberEvidence, stretches: Sequence[_Stretch]) -> list[_Stret
         return list(stretches)
     why = f"same term as the highest log at entry {index}"
     own = _missing(base, [], 1, index, why)
-    covered = [Run(first=stretch.first, last=stretch.last) for stretch in own]
+    covered = [IndexRange(first=stretch.first, last=stretch.last) for stretch in own]
     rest = [
         replace(stretch, first=left.first, last=left.last)
         for stretch in stretches
-        for left in minus([Run(first=stretch.first, last=stretch.last)], covered)
+        for left in minus([IndexRange(first=stretch.first, last=stretch.last)], covered)
     ]
     return sorted([*own, *rest], key=lambda stretch: stretch.first)

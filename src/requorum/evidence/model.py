@@ -22,7 +22,7 @@ from requorum.deployments.values import Deployment as Deployment
 from requorum.etcd.binaries import Binaries as Binaries
 from requorum.etcdfiles.wal import waldir
 from requorum.evidence.codes import ComparisonKind, LogRefusalCode, UnknownCode
-from requorum.evidence.leftovers import Around as Around
+from requorum.evidence.leftovers import Leftovers as Leftovers
 from requorum.evidence.shutdown_record import PowerOff
 from requorum.hosts.ssh.address import HERE as HERE
 from requorum.hosts.ssh.address import Address as Address
@@ -68,7 +68,7 @@ class Peer:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Run:
+class IndexRange:
     """Indexes ``first`` to ``last``, both included."""
 
     first: int
@@ -81,7 +81,7 @@ class Run:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class TermRun:
+class TermRange:
     """Whole log entries ``first`` to ``last`` of one term."""
 
     first: int
@@ -90,7 +90,7 @@ class TermRun:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Checked:
+class DbStatus:
     """What reading a db in full showed. ``hash`` and the counts are those of ``etcdutl snapshot status``."""
 
     hash: str
@@ -99,11 +99,11 @@ class Checked:
     live_keys: int
     total_size: int
     trailer: bool
-    gaps: tuple[Run, ...]
+    gaps: tuple[IndexRange, ...]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Footing:
+class WalAlignment:
     """How far a db's data goes by the log beside it (:mod:`requorum.etcdfiles.replay.alignment`), with the reason where
     that is not
     its own index. ``extra``: revisions that it holds on top of what the log wrote. ``altered``: most of it is the log's, and
@@ -145,21 +145,21 @@ class DbEvidence:
     alarms: tuple[str, ...]
     auth_enabled: bool
     saved_snapshot: bool
-    checked: Checked | Unknown
+    checked: DbStatus | Unknown
     faults: tuple[Fault, ...]
-    footing: Footing | Unknown = Unknown(code="undetermined", unknown="no log to compare it with")
+    footing: WalAlignment | Unknown = Unknown(code="undetermined", unknown="no log to compare it with")
     configuration: tuple[tuple[int, ...], tuple[int, ...]] = ((), ())
     of_its_log: bool = False
     bumped: int = 0
     restored_revision: int = 0
 
     @property
-    def status(self) -> Checked | None:
+    def status(self) -> DbStatus | None:
         """The hash and key counts, or None if the db was not read in full."""
         return known(self.checked)
 
     @property
-    def alignment(self) -> Footing | None:
+    def alignment(self) -> WalAlignment | None:
         """Where the db's data ends in its WAL, or None if that is unknown."""
         return known(self.footing)
 
@@ -216,7 +216,7 @@ class LogEvidence:
     wal_dir: str
     cluster_id: int
     member_id: int
-    runs: tuple[TermRun, ...]
+    runs: tuple[TermRange, ...]
     last_term: int
     last_index: int
     commit: int
@@ -224,8 +224,8 @@ class LogEvidence:
     reads_from: int
     refusals: tuple[str, ...]
     voter_sets: tuple[VoterSet, ...]
-    possible_writes: tuple[Run, ...]
-    unreadable: tuple[Run, ...]
+    possible_writes: tuple[IndexRange, ...]
+    unreadable: tuple[IndexRange, ...]
     faults: tuple[Fault, ...]
     classified_above: int = 0
     peers: tuple[Peer, ...] = ()
@@ -269,7 +269,7 @@ class LogEvidence:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Tail:
+class ReplayResult:
     """The unbroken part of a log above the db's ``from_index``, and what a simulated replay comes to.
 
     ``revision`` is the store's after ``to_index``; ``writes`` the indexes that add a revision, exactly those when
@@ -280,7 +280,7 @@ class Tail:
     to_index: int
     to_term: int
     revision: int
-    writes: tuple[Run, ...]
+    writes: tuple[IndexRange, ...]
     doubts: tuple[str, ...]
 
 
@@ -292,7 +292,7 @@ SHORT = "short"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Stand:
+class MemberValue:
     """What one member's data comes to."""
 
     member: str
@@ -308,17 +308,17 @@ class Comparison:
     """
 
     what: str
-    stands: tuple[Stand, ...]
+    stands: tuple[MemberValue, ...]
     kind: ComparisonKind = "not-compared"
     up_to: int = 0
 
     @classmethod
-    def records(cls, revision: int, stands: tuple[Stand, ...]) -> Comparison:
+    def records(cls, revision: int, stands: tuple[MemberValue, ...]) -> Comparison:
         """Return a comparison of the records up to ``revision``."""
         return cls(kind="records", up_to=revision, what=f"the records up to revision {revision}", stands=stands)
 
     @classmethod
-    def revisions(cls, index: int, stands: tuple[Stand, ...]) -> Comparison:
+    def revisions(cls, index: int, stands: tuple[MemberValue, ...]) -> Comparison:
         """Return a comparison of the revisions after entry ``index``."""
         return cls(kind="revision", up_to=index, what=f"the revision after entry {index}", stands=stands)
 
@@ -349,7 +349,7 @@ class Fork:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Piece:
+class WalSlice:
     """Entries ``first`` to ``last`` (both included) as they lie in one member's log.
 
     ``why`` says what proves that the log which is followed held the same ones; ``proven`` is false when nothing does.
@@ -375,8 +375,8 @@ class MergedLog:
 
     follows: str
     base: str
-    pieces: tuple[Piece, ...]
-    tail: Tail
+    pieces: tuple[WalSlice, ...]
+    tail: ReplayResult
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -395,7 +395,7 @@ class ProcessEvidence:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Place:
+class DiskLayout:
     """Where a member's files lie, links resolved, and where a run keeps what it takes out of their folders.
 
     etcd's files lie in two folders: ``snap_dir`` (the db, too) and ``wal_dir``. The work folders are on the same file systems as
@@ -476,12 +476,12 @@ class MemberEvidence:
     wal_dir: str
     config: MemberConfig | Unknown
     deployment: Deployment | Unknown
-    place: Place | Unknown
+    place: DiskLayout | Unknown
     process: ProcessEvidence | Unknown
     live: LiveEvidence | Unknown
     db: DbEvidence | Unknown
     log: LogEvidence | Unknown
-    tail: Tail | Unknown
+    tail: ReplayResult | Unknown
     tools: Binaries | Unknown = Unknown(code="skipped", unknown="not looked for")
     reachable: bool = True
     certificates: tuple[Certificate, ...] = ()
@@ -491,7 +491,7 @@ class MemberEvidence:
     disk: tuple[str, ...] = ()
     unresolved: tuple[str, ...] = ()
     still_at: tuple[str, ...] = ()
-    around: Around | Unknown = Unknown(code="skipped", unknown="not looked for")
+    around: Leftovers | Unknown = Unknown(code="skipped", unknown="not looked for")
     power_off: PowerOff | Unknown = Unknown(code="absent", unknown="")
     power_off_here: PowerOff | Unknown = Unknown(code="absent", unknown="")
 
@@ -512,7 +512,7 @@ class MemberEvidence:
         return db if db and db.sound else None
 
     @property
-    def replay(self) -> Tail | None:
+    def replay(self) -> ReplayResult | None:
         """The result of replaying the WAL onto the db, or None if it is unknown."""
         return known(self.tail)
 
@@ -529,7 +529,7 @@ class MemberEvidence:
     @property
     def known_deployment(self) -> Deployment | None:
         """The deployment, or None if it is unknown."""
-        return known(self.deployment)
+        return None if isinstance(self.deployment, Unknown) else self.deployment
 
     @property
     def known_process(self) -> ProcessEvidence | None:
@@ -537,12 +537,12 @@ class MemberEvidence:
         return known(self.process)
 
     @property
-    def layout(self) -> Place | None:
+    def layout(self) -> DiskLayout | None:
         """The directories and their free space, or None if they are unknown."""
         return known(self.place)
 
     @property
-    def leftovers(self) -> Around | None:
+    def leftovers(self) -> Leftovers | None:
         """The stray files in and next to the data dir, or None if it was not scanned."""
         return known(self.around)
 

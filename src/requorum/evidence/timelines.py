@@ -8,7 +8,7 @@ cluster that was bootstrapped again, a quorum of disks that had forgotten what t
 
 from collections.abc import Sequence
 
-from requorum.evidence.model import DbEvidence, Fork, LogEvidence, MemberEvidence, Run, TermRun
+from requorum.evidence.model import DbEvidence, Fork, IndexRange, LogEvidence, MemberEvidence, TermRange
 from requorum.evidence.ranges import count, union, within
 
 
@@ -62,7 +62,7 @@ def highest_revision(member: MemberEvidence) -> int:
         return revision
     log = member.wal
     end = max([log.last_index, *(run.last for run in log.unreadable)])
-    untold = [Run(first=index + 1, last=min(end, log.classified_above))] if index < log.classified_above else []
+    untold = [IndexRange(first=index + 1, last=min(end, log.classified_above))] if index < log.classified_above else []
     held = union(within(log.possible_writes, index + 1, end), within(log.unreadable, index + 1, end), untold)
     return revision + count(held)
 
@@ -120,7 +120,7 @@ def applied_alike(
     return max(known_commit(other), db.consistent_index if term and term == db.term else 0)
 
 
-def _terms_of(member: MemberEvidence, log: LogEvidence) -> tuple[TermRun, ...]:
+def _terms_of(member: MemberEvidence, log: LogEvidence) -> tuple[TermRange, ...]:
     """The terms of a log's entries, and of one that cannot be read there any more where the db is at it, and its records are tied
     to the rest."""
     db = member.db
@@ -134,10 +134,10 @@ def _terms_of(member: MemberEvidence, log: LogEvidence) -> tuple[TermRun, ...]:
         or index <= max((run.last for run in log.runs if run.term > db.term), default=0)
     ):
         return log.runs
-    return tuple(sorted((*log.runs, TermRun(first=index, last=index, term=db.term)), key=lambda run: run.first))
+    return tuple(sorted((*log.runs, TermRange(first=index, last=index, term=db.term)), key=lambda run: run.first))
 
 
-def _terms_differ(runs: Sequence[TermRun], other: Sequence[TermRun]) -> int:
+def _terms_differ(runs: Sequence[TermRange], other: Sequence[TermRange]) -> int:
     """The first index at which two logs have different terms, whether both entries can be read or not: terms never fall along a
     log, so one that goes on in a lower term than another's entry had no entry of that term there. 0 for none."""
     indexes = []

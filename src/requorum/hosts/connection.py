@@ -16,7 +16,7 @@ from typing import IO, ParamSpec, Protocol, Self, TypeVar
 from requorum.errors import Unreachable
 from requorum.hosts import activity, trace
 from requorum.hosts.credentials import Credentials
-from requorum.hosts.parallel import at_once
+from requorum.hosts.parallel import parallel_map
 from requorum.hosts.rpc import bundle
 from requorum.hosts.rpc.client import Channel
 from requorum.hosts.rpc.interpreters import Interpreters, read_greeting
@@ -72,7 +72,7 @@ class Connection(Protocol):
         """End it."""
 
 
-class Here:
+class LocalConnection:
     """This machine: functions are simply called."""
 
     local = True
@@ -123,7 +123,7 @@ def _send_agent(session: client.Session) -> None:
         session.stdin.flush()
 
 
-class OverSsh:
+class SshConnection:
     """A machine over the operator's own ssh: an agent there answers calls; it is started when first needed."""
 
     local = False
@@ -361,7 +361,9 @@ class Connections:
         self._folder = socket_directory() if len(local) < len(addresses) else None
         folder = Path(self._folder.name) if self._folder else Path()
         self._all: dict[str, Connection] = {
-            name: Here(name, tell) if address.local else OverSsh(name, address, folder / str(number), password, tell)
+            name: LocalConnection(name, tell)
+            if address.local
+            else SshConnection(name, address, folder / str(number), password, tell)
             for number, (name, address) in enumerate(addresses.items())
         }
 
@@ -376,7 +378,7 @@ class Connections:
 
     def begin(self, but: Collection[str]) -> None:
         """Begin to log in to all hosts ``but`` some, and wait for none."""
-        remote = [host for name, host in self._all.items() if name not in but and isinstance(host, OverSsh)]
+        remote = [host for name, host in self._all.items() if name not in but and isinstance(host, SshConnection)]
         for connection in remote:
             connection.begin()
         if remote:
@@ -385,7 +387,7 @@ class Connections:
     def sudo_unresolved(self, name: str) -> bool:
         """Whether sudo on a host has said that it cannot resolve the host's own name."""
         connection = self._all[name]
-        return isinstance(connection, OverSsh) and connection.sudo_unresolved
+        return isinstance(connection, SshConnection) and connection.sudo_unresolved
 
     def names(self) -> list[str]:
         """Every host."""
@@ -393,6 +395,6 @@ class Connections:
 
     def close(self) -> None:
         """End them all."""
-        at_once(lambda connection: connection.close(), self._all.values())
+        parallel_map(lambda connection: connection.close(), self._all.values())
         if self._folder:
             self._folder.cleanup()

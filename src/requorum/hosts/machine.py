@@ -7,7 +7,7 @@ from pathlib import Path
 
 from requorum import shellwords
 from requorum.errors import RequorumError
-from requorum.hosts.connection import Connection, Here
+from requorum.hosts.connection import Connection, LocalConnection
 from requorum.hosts.system import capabilities, commands, files
 
 SECONDS = 10.0
@@ -55,7 +55,7 @@ def boot_id(host: Connection) -> str:
 
 def is_this_one(host: Connection) -> bool:
     """Return whether requorum itself runs on a host, even if it reaches that host by ssh. Raises OSError."""
-    return host.local or (capabilities.has_proc() and boot_id(host) == boot_id(Here()))
+    return host.local or (capabilities.has_proc() and boot_id(host) == boot_id(LocalConnection()))
 
 
 def time_service(host: Connection) -> TimeService:

@@ -57,7 +57,7 @@ def in_background(function: Callable[[], R]) -> Iterator[Task[R]]:
         task.wait()
 
 
-def at_once(function: Callable[[T], R], targets: Iterable[T], *, limit: int = MAX_THREADS) -> list[R]:
+def parallel_map(function: Callable[[T], R], targets: Iterable[T], *, limit: int = MAX_THREADS) -> list[R]:
     """Call ``function`` on each target, at most ``limit`` at a time, and return the results in order.
 
     If any call fails, the error of the first such target is raised after all have finished. Ctrl-C drops the targets that
@@ -110,7 +110,7 @@ def process_limit(wanted: int = MAX_THREADS) -> int:
     return max((soft - taken) // DESCRIPTORS_PER_PROCESS, 1)
 
 
-def in_time(function: Callable[[], R], seconds: float) -> R:
+def call_with_timeout(function: Callable[[], R], seconds: float) -> R:
     """Call ``function``, and raise TimeoutError after ``seconds``, which may be infinite. A late call is not stopped."""
     if math.isinf(seconds):
         return function()

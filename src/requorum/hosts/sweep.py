@@ -17,8 +17,8 @@ from typing import TypeVar
 
 from requorum.errors import RequorumError
 from requorum.hosts import activity, trace
-from requorum.hosts.connection import HELLO_SECONDS, Connection, Here, socket_directory
-from requorum.hosts.parallel import at_once, process_limit
+from requorum.hosts.connection import HELLO_SECONDS, Connection, LocalConnection, socket_directory
+from requorum.hosts.parallel import parallel_map, process_limit
 from requorum.hosts.shell.connection import Shell
 from requorum.hosts.shell.root_shells import RootShells
 from requorum.hosts.ssh import client, logins
@@ -41,7 +41,7 @@ def sweep(
     settings = _Settings(password=password, deadline=deadline)
 
     def visit(names: Sequence[str], using: _Settings) -> dict[str, R | Exception]:
-        found = at_once(lambda name: _visit(name, addresses[name], job, using), names, limit=limit)
+        found = parallel_map(lambda name: _visit(name, addresses[name], job, using), names, limit=limit)
         return dict(zip(names, found, strict=True))
 
     share = (deadline - time.monotonic()) / 2 * limit / max(len(addresses), 1)
@@ -67,7 +67,7 @@ def _visit(name: str, address: Address, job: Callable[[Connection], R], settings
         return TimeoutError("the time ran out before it was reached")
     try:
         with contextlib.ExitStack() as cleanup, activity.waiting(name, lambda: "ssh"):
-            result = job(Here(name) if address.local else _connect(name, address, settings, cleanup))
+            result = job(LocalConnection(name) if address.local else _connect(name, address, settings, cleanup))
     except (RequorumError, OSError, commands.ProgramError) as err:
         result = err.with_traceback(None)  # thousands of tracebacks would keep their sessions in memory
     # A job cannot tell a session that the deadline has ended from a host that went away.

@@ -13,7 +13,7 @@ F = TypeVar("F", bound="Callable[..., Any]")
 USUAL_SECONDS = 60.0
 
 
-def within(seconds: float) -> Callable[[F], F]:
+def time_limit(seconds: float) -> Callable[[F], F]:
     """Say that a function may take longer (or must be faster) than usual."""
 
     def mark(function: F) -> F:
@@ -64,12 +64,12 @@ def part(function: F) -> F:
     return made  # type: ignore[no-any-return]
 
 
-def made_of_parts(function: F) -> F:
+def composite(function: F) -> F:
     """Say that a function only calls others on a host: where that cannot run our code it runs here, and each of them there."""
     setattr(function, "made_of_parts", True)  # noqa: B010 - a callable has no such attribute for mypy
     return function
 
 
-def is_made_of_parts(function: Callable[..., Any]) -> bool:
+def is_composite(function: Callable[..., Any]) -> bool:
     """Whether a function is marked so."""
     return bool(getattr(function, "made_of_parts", False))

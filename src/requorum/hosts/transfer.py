@@ -15,7 +15,7 @@ from typing import IO
 
 from requorum.errors import RequorumError
 from requorum.hosts.connection import Connection
-from requorum.hosts.parallel import at_once
+from requorum.hosts.parallel import parallel_map
 from requorum.hosts.system import files, peer_transfer
 from requorum.hosts.system.peer_transfer import PeerTls
 
@@ -59,7 +59,7 @@ def copy(source: Connection, path: str, targets: Sequence[tuple[Connection, str]
                     target.host.call(files.remove_made, target.part)
                     target.offset = 0
             _stream(source, path, size, aims, tell)
-        whole = at_once(lambda target: target.host.call(files.finish_part, target.part, target.path, sha256), aims)
+        whole = parallel_map(lambda target: target.host.call(files.finish_part, target.part, target.path, sha256), aims)
         wanted = [(target.host, target.path) for target, right in zip(aims, whole, strict=True) if not right]
         if not wanted:
             return
@@ -105,7 +105,7 @@ def straight(source: Peer, path: str, targets: Sequence[tuple[Peer, str]], sha25
             ended.set()
 
     try:
-        arrived = at_once(lambda pair: one(*pair), targets)
+        arrived = parallel_map(lambda pair: one(*pair), targets)
     finally:
         source.host.call(peer_transfer.withdraw, port)
     return [peer for (peer, _), done in zip(targets, arrived, strict=True) if not done]

@@ -8,13 +8,13 @@ from typing import Any
 
 from requorum.errors import RequorumError
 from requorum.hosts.system import commands
-from requorum.hosts.timeouts import made_of_parts, within
+from requorum.hosts.timeouts import composite, time_limit
 
 _WITH_INPUT = 'input=$1; shift; printf %s "$input" | "$@"'
 
 
-@within(600.0)
-@made_of_parts
+@time_limit(600.0)
+@composite
 def kubectl_get(argv: Sequence[str], *, fields: Mapping[str, Any], env: Mapping[str, str], seconds: float) -> str:
     """Run kubectl and return only ``fields`` of the JSON that it prints. The API server cannot select fields itself."""
     output = commands.run(argv, seconds=seconds, env=env).out
@@ -33,8 +33,8 @@ def select(value: Any, fields: Mapping[str, Any]) -> Any:
     return value
 
 
-@within(600.0)
-@made_of_parts
+@time_limit(600.0)
+@composite
 def kubectl_patch(argv: Sequence[str], *, nodes: Sequence[str], env: Mapping[str, str], seconds: float) -> None:
     """Run ``kubectl patch`` on some nodes.
 

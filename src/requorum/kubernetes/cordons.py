@@ -6,7 +6,7 @@ import threading
 from collections.abc import Callable, Iterator, Sequence
 from typing import Any
 
-from requorum.hosts.parallel import at_once, process_limit
+from requorum.hosts.parallel import parallel_map, process_limit
 from requorum.hosts.system import commands
 from requorum.kubernetes import nodes
 from requorum.kubernetes.kubectl import Kubectl
@@ -52,7 +52,7 @@ def change(kubectl: Kubectl, targets: Sequence[Object], *, cordon: bool, go_on: 
             rejections.clear()
             for control_plane in (False, True):
                 group = [node for node in targets if node.control_plane == control_plane]
-                at_once(send, _batches(group, cordon=cordon), limit=process_limit(PROCESSES))
+                parallel_map(send, _batches(group, cordon=cordon), limit=process_limit(PROCESSES))
             if not rejections:
                 return
             names = {node.name for node in targets}

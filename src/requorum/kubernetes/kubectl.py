@@ -15,7 +15,7 @@ import msgspec
 from requorum import decoding
 from requorum.errors import RequorumError
 from requorum.hosts import trace
-from requorum.hosts.connection import Connection, Here
+from requorum.hosts.connection import Connection, LocalConnection
 from requorum.hosts.system import commands, cri, files
 from requorum.kubernetes import calls
 from requorum.kubernetes.objects import MANAGER, Object, Page, fields_of
@@ -111,4 +111,4 @@ def candidates(kubeconfig: str, hosts: Sequence[Connection]) -> Iterator[Kubectl
         if host.call(files.there, Path(ADMIN)):
             yield Kubectl(host=host, kubeconfig=ADMIN)
     if kubeconfig or shutil.which("kubectl", path=_local_path()):
-        yield Kubectl(host=Here("this machine"), kubeconfig=kubeconfig)
+        yield Kubectl(host=LocalConnection("this machine"), kubeconfig=kubeconfig)

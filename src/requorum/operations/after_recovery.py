@@ -19,7 +19,7 @@ from requorum.inventory import find
 from requorum.inventory.hooks import CONTROL_PLANE, LOCAL, Hook
 from requorum.inventory.inventory import Inventory
 from requorum.operations import hosts
-from requorum.operations.hosts import Where, World
+from requorum.operations.hosts import ClusterAccess, HostSelection
 from requorum.operations.operator import Operator, Watch
 from requorum.procedures.model import Plan, Step, StepKind
 from requorum.reasons import Reason, add_warnings, reasons_of
@@ -43,7 +43,7 @@ _ROW_KIND = cast("StepKind", "hook")
 """Progress shows a hook like a step. It is deliberately no StepKind, so no plan can contain one."""
 
 
-def finish(report: R, at: Where, operator: Operator, *, planned_now: bool = False) -> R:
+def finish(report: R, at: HostSelection, operator: Operator, *, planned_now: bool = False) -> R:
     """Run the hooks of the run in ``report``, and add their results and warnings to it. Raises no RequorumError.
 
     ``planned_now``: this process made the plan from the inventory, so a plan without hooks means that there are none.
@@ -74,7 +74,9 @@ def finish(report: R, at: Where, operator: Operator, *, planned_now: bool = Fals
     return add_warnings(replace(report, hooks=done.hooks), *reasons_of(done))
 
 
-def finish_all(reports: Iterable[R], at: Where, operator: Operator, worlds: Sequence[World] = ()) -> Iterator[R]:
+def finish_all(
+    reports: Iterable[R], at: HostSelection, operator: Operator, worlds: Sequence[ClusterAccess] = ()
+) -> Iterator[R]:
     """Do :func:`finish` for runs that were planned now, once all of them have ended: their clusters share the API servers.
 
     The connections of ``worlds`` are closed first.
@@ -110,7 +112,7 @@ def _plans_hooks(run: str) -> bool:
         return hooks_origin.recall(run) is not None
 
 
-def inventory_of(plan: Plan, at: Where) -> Inventory:
+def inventory_of(plan: Plan, at: HostSelection) -> Inventory:
     """Open the inventory with a run's hooks: the one typed with -i, else the one remembered for the run, else the default.
 
     Raises UsageError if it cannot be read, or if it may belong to another cluster.
@@ -136,7 +138,7 @@ def inventory_of(plan: Plan, at: Where) -> Inventory:
     return inventory
 
 
-def inherit(inventory: Inventory, earlier: Plan, at: Where) -> Inventory:
+def inherit(inventory: Inventory, earlier: Plan, at: HostSelection) -> Inventory:
     """Give an inventory that was derived from an earlier run's plan the hooks of that run's real inventory."""
     try:
         return replace(inventory, after_recovery=inventory_of(earlier, at).after_recovery)
@@ -149,7 +151,7 @@ def inherit(inventory: Inventory, earlier: Plan, at: Where) -> Inventory:
 def run(
     plan: Plan,
     inventory: Inventory,
-    at: Where,
+    at: HostSelection,
     operator: Operator,
     *,
     need_all: bool,
@@ -290,7 +292,7 @@ class _Runner:
         return "succeeded", 0, ended.output, ""
 
 
-def _warning(report: Hooks, obstacle: str, at: Where, attempted: bool) -> Reason:
+def _warning(report: Hooks, obstacle: str, at: HostSelection, attempted: bool) -> Reason:
     """Describe the first hook that did not succeed, or why none was ``attempted``."""
     if not attempted:
         return _unfinished(report.run, at, obstacle)
@@ -302,10 +304,10 @@ def _warning(report: Hooks, obstacle: str, at: Where, attempted: bool) -> Reason
     return Reason(code=_CODES.get(stopped.state, "hook-failed"), subject=stopped.name, text=text)
 
 
-def _unfinished(run: str, at: Where, why: str, *, needs_inventory: bool = False) -> Reason:
+def _unfinished(run: str, at: HostSelection, why: str, *, needs_inventory: bool = False) -> Reason:
     command = _command(run, at) + (" -i INVENTORY" if needs_inventory else "")
     return Reason(code="hook-not-run", text=f"after-recovery hooks are left to run: {why}; to run them: {command}")
 
 
-def _command(run: str, at: Where) -> str:
+def _command(run: str, at: HostSelection) -> str:
     return f"requorum hooks {run}" + ("" if at.password is str else " -K")

@@ -8,10 +8,10 @@ from collections.abc import Collection, Iterator, Sequence
 from requorum import shellwords
 from requorum.deployments.run_names import SHUTDOWN, held_by, is_power_run
 from requorum.deployments.values import BY_HAND
-from requorum.evidence.leftovers import Around, FoundRun
+from requorum.evidence.leftovers import FoundRun, Leftovers
 from requorum.evidence.model import MemberEvidence
 from requorum.inventory.inventory import neighbours
-from requorum.operations.hosts import World
+from requorum.operations.hosts import ClusterAccess
 from requorum.procedures.replace import serves
 from requorum.proof import advice
 from requorum.reports.status import Item
@@ -24,7 +24,7 @@ from requorum.verdict import model
 class Blockers:
     """One reading of the hosts' fences and locks. ``options`` name the hosts in the commands that it suggests."""
 
-    def __init__(self, world: World, judged: SurveyAndVerdict, options: Sequence[str] = ()) -> None:
+    def __init__(self, world: ClusterAccess, judged: SurveyAndVerdict, options: Sequence[str] = ()) -> None:
         self.world, self.survey, self.verdict, self.options = world, judged.survey, judged.verdict, options
         self.has_quorum = judged.verdict.kind in (model.HEALTHY, model.REPLACE_MEMBERS)
         self.places = traces.places(self.survey)
@@ -128,7 +128,7 @@ class Blockers:
     def kept_runs(self) -> list[tuple[str, FoundRun]]:
         """Return each member's host with each run that keeps files there."""
         found = [(member.host, member.around) for member in self.survey.members]
-        return [(host, kept) for host, around in found if isinstance(around, Around) for kept in around.runs]
+        return [(host, kept) for host, around in found if isinstance(around, Leftovers) for kept in around.runs]
 
     def _is_followed(self, run: str) -> bool:
         """Return whether a later run has finished. A skipped member then needs more than the rest of this run's rollback."""

@@ -10,11 +10,11 @@ from requorum.evidence.model import (
     Survey,
     is_power_run,
 )
-from requorum.hosts.parallel import at_once
+from requorum.hosts.parallel import parallel_map
 from requorum.operations import cron, ready, ups
 from requorum.operations import survey as surveys
 from requorum.operations.blockers import Blockers
-from requorum.operations.hosts import World
+from requorum.operations.hosts import ClusterAccess
 from requorum.procedures import authentication, shutdown
 from requorum.procedures.replace import serves
 from requorum.proof import access, renewal, samples, trends
@@ -35,7 +35,7 @@ class Checked:
     judged: SurveyAndVerdict
 
 
-def check(world: World, *, powered_off: Sequence[str] = (), seen_revision: int = 0) -> Checked:
+def check(world: ClusterAccess, *, powered_off: Sequence[str] = (), seen_revision: int = 0) -> Checked:
     """The members' status and hashes, certificates, clocks, alarms, quota, versions, room for a recovery."""
     judged = surveys.judged(surveys.survey_hosts(world, (), powered_off, in_full=False), seen_revision)
     proof, fault, level, differ = comparison(world, judged.survey)
@@ -60,12 +60,12 @@ def check(world: World, *, powered_off: Sequence[str] = (), seen_revision: int =
     return Checked(report=report, proof=proof, judged=judged)
 
 
-def compared(world: World, survey: Survey) -> tuple[Proof | None, str, Level]:
+def compared(world: ClusterAccess, survey: Survey) -> tuple[Proof | None, str, Level]:
     """Return the result of :func:`comparison` without its last part."""
     return comparison(world, survey)[:3]
 
 
-def comparison(world: World, survey: Survey) -> tuple[Proof | None, str, Level, bool]:
+def comparison(world: ClusterAccess, survey: Survey) -> tuple[Proof | None, str, Level, bool]:
     """Compare the serving members. Return the proof, why there is none, how bad that is, and whether their data differs."""
     asked = serving(world, survey)
     if not asked:
@@ -79,7 +79,7 @@ def comparison(world: World, survey: Survey) -> tuple[Proof | None, str, Level, 
         return None, f"{err.message}; {err.hint}" if err.hint else err.message, "danger", isinstance(err, Different)
 
 
-def serving(world: World, survey: Survey) -> list[Asked]:
+def serving(world: ClusterAccess, survey: Survey) -> list[Asked]:
     """The voters that serve, and how each is asked."""
     return [
         Asked(host=world.connections[member.host], tools=member.binaries, config=member.known_config)
@@ -88,24 +88,26 @@ def serving(world: World, survey: Survey) -> list[Asked]:
     ]
 
 
-def require_root(world: World, survey: Survey) -> None:
+def require_root(world: ClusterAccess, survey: Survey) -> None:
     """Raise Refused if authentication is enabled and the serving members deny root access."""
     if authentication.user_store(survey).enabled:
         access.require_root(serving(world, survey))
 
 
-def certificates_of(world: World, survey: Survey, *, etcd: bool = True) -> dict[str, list[Certificate]]:
+def certificates_of(world: ClusterAccess, survey: Survey, *, etcd: bool = True) -> dict[str, list[Certificate]]:
     """Kubernetes' certificates by their host, with those of ``etcd``."""
     found = {member.host: [*member.certificates] for member in survey.members if etcd}
     if names := [host.name for host in survey.hosts if host.services or host.pods]:
         from requorum.survey.member.tls import of_kubernetes  # takes longer to load than all the rest
 
-        for name, own in zip(names, at_once(lambda name: of_kubernetes(world.connections[name]), names), strict=True):
+        for name, own in zip(
+            names, parallel_map(lambda name: of_kubernetes(world.connections[name]), names), strict=True
+        ):
             found.setdefault(name, []).extend(own)
     return found
 
 
-def _blocked(world: World, judged: SurveyAndVerdict) -> Iterator[Finding]:
+def _blocked(world: ClusterAccess, judged: SurveyAndVerdict) -> Iterator[Finding]:
     """Report unfinished runs, fences and locks. etcd can be healthy while kubelet stays fenced, or after half a shutdown."""
     items = Blockers(world, judged).items()
     known = any(finding.code == "run-unfinished" for finding in judged.verdict.findings)
@@ -130,10 +132,12 @@ def _blocked(world: World, judged: SurveyAndVerdict) -> Iterator[Finding]:
             yield Finding(code="lock-left", level="warning", subject=item.host, text=text)
 
 
-def _over_time(world: World, survey: Survey, proof: Proof | None) -> Iterator[Finding]:
+def _over_time(world: ClusterAccess, survey: Survey, proof: Proof | None) -> Iterator[Finding]:
     """What has happened since earlier checks, and what is coming."""
     used = {row.member: row.db_in_use for row in proof.rows} if proof else {}
-    histories = at_once(lambda one: samples.of(world.connections[one.host], one, used.get(one.name, 0)), survey.members)
+    histories = parallel_map(
+        lambda one: samples.of(world.connections[one.host], one, used.get(one.name, 0)), survey.members
+    )
     for member, past in zip(survey.members, histories, strict=True):
         if past.fault:
             yield _not_checked(member.name, "suspensions and db growth", past.fault)
@@ -142,7 +146,7 @@ def _over_time(world: World, survey: Survey, proof: Proof | None) -> Iterator[Fi
             yield from trends.growth(member.name, past.samples, member.known_config.quota)
 
 
-def _kubernetes_certificates(world: World, survey: Survey) -> Iterator[Finding]:
+def _kubernetes_certificates(world: ClusterAccess, survey: Survey) -> Iterator[Finding]:
     """Report the certificates that expire soon, grouped by host and by the way they are renewed."""
     try:
         by_host = certificates_of(world, survey, etcd=False)

@@ -19,7 +19,7 @@ from requorum.operations import cleanup_remains, hosts, records, recover, run_ho
 from requorum.operations import survey as surveys
 from requorum.operations.blockers import age
 from requorum.operations.cleanup_remains import NOT_REMOVED, Remains
-from requorum.operations.hosts import Where, World
+from requorum.operations.hosts import ClusterAccess, HostSelection
 from requorum.operations.operator import Operator
 from requorum.procedures import recover as procedures_recover
 from requorum.procedures.model import Plan, snap_work_of, trees_of, wal_work_of, work_of
@@ -64,7 +64,7 @@ class _Approved:
 
 def clean_up(
     run: str,
-    at: Where,
+    at: HostSelection,
     operator: Operator,
     *,
     without: Sequence[str] = (),
@@ -91,7 +91,7 @@ def clean_up(
         raise
 
 
-def _clean_up_remains(run: str, at: Where, operator: Operator, options: _Options) -> Cleaned | None:
+def _clean_up_remains(run: str, at: HostSelection, operator: Operator, options: _Options) -> Cleaned | None:
     """Clean up on hosts that missed an earlier cleanup of the run. Return None if there are none."""
     known = journals.known_here(run)
     plan = journals.load_plan(run) if known else records.closed_plan(run)
@@ -127,7 +127,7 @@ def _remains_again(before: Remains, options: _Options) -> Remains:
     return _gate_remains(now, options)
 
 
-def _clean_up_known(run: str, at: Where, operator: Operator, options: _Options) -> Cleaned:
+def _clean_up_known(run: str, at: HostSelection, operator: Operator, options: _Options) -> Cleaned:
     with recover.opened(run, at, options.without) as journal:
         context = run_hosts.context_of(journal, at)
         current = data_extent.current(context, verify=True)
@@ -138,7 +138,7 @@ def _clean_up_known(run: str, at: Where, operator: Operator, options: _Options) 
 
 
 def clean_up_all(
-    at: Where,
+    at: HostSelection,
     operator: Operator,
     *,
     older_than: float = 0.0,
@@ -212,12 +212,12 @@ def _disks_of(plan: Plan) -> set[tuple[str, str, str]]:
     return {(member.host, plan.host(member.host).address.host, member.place.data_dir) for member in plan.members}
 
 
-def _hosts_named(world: World, plans: Sequence[Plan], names: Sequence[str]) -> list[str]:
+def _hosts_named(world: ClusterAccess, plans: Sequence[Plan], names: Sequence[str]) -> list[str]:
     known = of_plans(plans, {host.name: host.member for host in world.inventory.hosts})
     return [known.host(name, "--without") for name in names]
 
 
-def _runs_of(world: World, survey: Survey, local: Sequence[Plan], absent: dict[str, str]) -> list[str]:
+def _runs_of(world: ClusterAccess, survey: Survey, local: Sequence[Plan], absent: dict[str, str]) -> list[str]:
     """Return the runs on the cluster's hosts, and those on this machine that are about the same disks."""
     addresses = {host.name: host.address.host for host in world.inventory.hosts}
     disks = {
@@ -228,7 +228,7 @@ def _runs_of(world: World, survey: Survey, local: Sequence[Plan], absent: dict[s
     return sorted({*on_hosts, *(plan.run for plan in local if _disks_of(plan) & disks)})
 
 
-def _open(run: str, world: World, absent: dict[str, str]) -> Journal:
+def _open(run: str, world: ClusterAccess, absent: dict[str, str]) -> Journal:
     if not journals.known_here(run):
         takeover.fetch(run, world.inventory, world.connections, world.programs.folder if world.programs else "")
     plan = journals.load_plan(run)

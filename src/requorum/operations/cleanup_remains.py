@@ -16,7 +16,7 @@ from requorum.hosts.system import cleanup, files
 from requorum.operations import hosts, records, run_hosts
 from requorum.operations import survey as surveys
 from requorum.operations.blockers import Blockers
-from requorum.operations.hosts import World
+from requorum.operations.hosts import ClusterAccess
 from requorum.procedures import names
 from requorum.reports.runs import Cleaned
 from requorum.reports.survey import SurveyAndVerdict
@@ -47,12 +47,12 @@ class Remains:
         return tuple(member.host for member in self.members)
 
 
-def find(run: str, world: World, without: Sequence[str]) -> Remains | None:
+def find(run: str, world: ClusterAccess, without: Sequence[str]) -> Remains | None:
     """Survey the hosts, and return :func:`in_survey`."""
     return in_survey(run, world, surveys.judged(surveys.survey_hosts(world, (), without, in_full=False)), without)
 
 
-def in_survey(run: str, world: World, judged: SurveyAndVerdict, without: Sequence[str]) -> Remains | None:
+def in_survey(run: str, world: ClusterAccess, judged: SurveyAndVerdict, without: Sequence[str]) -> Remains | None:
     """Return what is left of a run, or None unless most members have forgotten it and some host keeps its plan."""
     survey, blockers = judged.survey, Blockers(world, judged)
     standing = blockers.standing(run)
@@ -129,7 +129,7 @@ def _newer(run: str, blockers: Blockers, members: Sequence[MemberEvidence], gone
     return NewerData(cause="undetermined", why=why, locations=data)
 
 
-def _data(run: str, world: World, member: MemberEvidence) -> list[Location]:
+def _data(run: str, world: ClusterAccess, member: MemberEvidence) -> list[Location]:
     """Return the run's snapshots on a member's host, and its data dirs that are not empty."""
     assert member.layout
     host = world.connections[member.host]

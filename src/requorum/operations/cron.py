@@ -5,7 +5,7 @@ import re
 from collections.abc import Iterator
 
 from requorum.hosts import launchers
-from requorum.hosts.connection import Here
+from requorum.hosts.connection import LocalConnection
 from requorum.hosts.system import commands
 from requorum.verdict.model import Finding, Level
 
@@ -37,8 +37,8 @@ def judge(crontab: str) -> Iterator[Finding]:
             path = setting[1].strip().strip("\"'")  # cron expands no variables here
         elif job := _JOB.match(line):
             command = os.path.expanduser(job[1].replace("$HOME", "~"))
-            if fault := launchers.fault(Here(), command, path or _MINIMAL_PATH):
-                certain = launchers.fault(Here(), command, path or commands.PATH)
+            if fault := launchers.fault(LocalConnection(), command, path or _MINIMAL_PATH):
+                certain = launchers.fault(LocalConnection(), command, path or commands.PATH)
                 level: Level = "warning" if certain else "info"
                 text = (
                     f"line {number} of the crontab {'will' if certain else 'may'} not run: {fault}; "

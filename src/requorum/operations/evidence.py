@@ -11,11 +11,11 @@ import msgspec
 from requorum.deployments import kinds
 from requorum.errors import RequorumError, UsageError
 from requorum.hosts.connection import Connections
-from requorum.hosts.parallel import at_once
+from requorum.hosts.parallel import parallel_map
 from requorum.hosts.system import commands, files, systemd
 from requorum.kubernetes import redaction
 from requorum.operations import recover
-from requorum.operations.hosts import Where
+from requorum.operations.hosts import HostSelection
 from requorum.procedures.model import Plan, PlanMember, work_of
 from requorum.run.state.journal import Journal
 from requorum.survey import gather
@@ -43,7 +43,7 @@ class Collected:
     missing: tuple[str, ...]
 
 
-def collect(run: str, at: Where, target: Path) -> Collected:
+def collect(run: str, at: HostSelection, target: Path) -> Collected:
     """Collect plan, journal, survey and logs of a run into a new file; raises UsageError where it is there already."""
     if target.exists():
         raise UsageError(
@@ -79,7 +79,7 @@ def _of_hosts(journal: Journal) -> dict[str, "dict[str, bytes] | str"]:
         except (RequorumError, commands.ProgramError, OSError) as err:
             return str(err)
 
-    return dict(zip((member.host for member in plan.members), at_once(one, plan.members), strict=True))
+    return dict(zip((member.host for member in plan.members), parallel_map(one, plan.members), strict=True))
 
 
 def _of_host(plan: Plan, member: PlanMember, connections: Connections) -> dict[str, bytes]:

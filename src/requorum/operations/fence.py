@@ -13,12 +13,12 @@ from requorum.deployments.values import BY_HAND
 from requorum.errors import Locked, Refused, RequorumError, Unreachable, UsageError
 from requorum.evidence.model import HostEvidence, MemberEvidence, Survey, Unknown
 from requorum.hosts.connection import Connection
-from requorum.hosts.parallel import at_once
+from requorum.hosts.parallel import parallel_map
 from requorum.hosts.system import files, systemd
 from requorum.operations import plan as plans
 from requorum.operations import survey as surveys
 from requorum.operations.blockers import Blockers
-from requorum.operations.hosts import World
+from requorum.operations.hosts import ClusterAccess
 from requorum.operations.operator import Operator
 from requorum.procedures import gates
 from requorum.reports.runs import FenceRow, Fences
@@ -41,7 +41,7 @@ class _EtcdKeptError(Exception):
         self.run, self.released = run, tuple(released)
 
 
-def fence(world: World, operator: Operator, *, powered_off: Sequence[str] = ()) -> Fences:
+def fence(world: ClusterAccess, operator: Operator, *, powered_off: Sequence[str] = ()) -> Fences:
     """Stop etcd and what writes to it on every host, and keep it from starting, after a reboot too; proven by trying. What
     goes wrong on one host stops no other: see its row."""
     judged = surveys.judged(surveys.survey_hosts(world, (), powered_off, in_full=False))
@@ -54,7 +54,9 @@ def fence(world: World, operator: Operator, *, powered_off: Sequence[str] = ()) 
     return Fences(lifted=False, hosts=tuple(rows))
 
 
-def lift(world: World, *, powered_off: Sequence[str] = (), run: str = "", options: Sequence[str] = ()) -> Fences:
+def lift(
+    world: ClusterAccess, *, powered_off: Sequence[str] = (), run: str = "", options: Sequence[str] = ()
+) -> Fences:
     """Take the fences of an earlier :func:`fence` away again, and start what ran before; one host after another, so that
     members that check each other as they start do not wait for each other. Also release a host that missed the end of a run.
 
@@ -121,7 +123,7 @@ def _gate_alive(cluster: str, summary: str, operator: Operator) -> None:
 
 
 def _everywhere(
-    world: World, targets: Sequence[Target], act: Callable[[Connection, Target], str], apart: float = 0.0
+    world: ClusterAccess, targets: Sequence[Target], act: Callable[[Connection, Target], str], apart: float = 0.0
 ) -> list[FenceRow]:
     """Act on all hosts at once, or so many seconds apart; what goes wrong on one stops no other."""
 
@@ -141,7 +143,7 @@ def _everywhere(
         except (RequorumError, OSError) as err:
             return FenceRow(host=name, ok=False, what=str(err))
 
-    return at_once(lambda numbered: on(*numbered), enumerate(targets))
+    return parallel_map(lambda numbered: on(*numbered), enumerate(targets))
 
 
 def _gate_locked(connection: Connection, member: MemberEvidence) -> None:

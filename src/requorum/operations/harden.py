@@ -15,7 +15,7 @@ from requorum.hosts.connection import Connection
 from requorum.hosts.system import processes
 from requorum.operations import plan as plans
 from requorum.operations import survey as surveys
-from requorum.operations.hosts import World
+from requorum.operations.hosts import ClusterAccess
 from requorum.operations.operator import Operator
 from requorum.procedures import recover
 from requorum.procedures.model import PlanMember
@@ -40,7 +40,7 @@ class Hardened:
     what: str
 
 
-def harden(world: World, operator: Operator, *, restart: bool = False) -> Iterator[Hardened]:
+def harden(world: ClusterAccess, operator: Operator, *, restart: bool = False) -> Iterator[Hardened]:
     """Yields what became of each member that said ``new``. ``restart``: static pods are changed too, one at a time.
 
     Raises Refused unless every member serves; StoppedMidway where a change fails.
@@ -85,7 +85,7 @@ def harden(world: World, operator: Operator, *, restart: bool = False) -> Iterat
         yield Hardened(host=member.host, ok=True, what=f"initial-cluster-state is existing now; {how}")
 
 
-def _healthy(world: World, changed: str = "nothing was changed") -> SurveyAndVerdict:
+def _healthy(world: ClusterAccess, changed: str = "nothing was changed") -> SurveyAndVerdict:
     judged = surveys.judged(surveys.survey_hosts(world, in_full=False))
     if judged.verdict.kind != model.HEALTHY or judged.verdict.unsurveyed:
         raise Refused(
@@ -114,7 +114,7 @@ def _question(members: list[PlanMember], voters: int) -> str:
     return f"{text} kubelet restarts etcd for that, on one host at a time: {cost} until it is back, about a minute."
 
 
-def _change(world: World, member: PlanMember, run: str) -> None:
+def _change(world: ClusterAccess, member: PlanMember, run: str) -> None:
     """Change it, read it back as its next start would, and only then let the original go."""
     host, kind = world.connections[member.host], kinds.of(member.deployment)
     before = _pids(host, folders_of(member))

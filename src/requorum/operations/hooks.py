@@ -3,7 +3,7 @@
 from requorum.errors import UsageError
 from requorum.inventory.hooks import ANSIBLE_VARIABLE, KEY
 from requorum.operations import after_recovery, hosts
-from requorum.operations.hosts import Where
+from requorum.operations.hosts import HostSelection
 from requorum.operations.operator import Operator
 from requorum.reports.hooks import Hooks
 from requorum.run.hooks import origin
@@ -11,7 +11,9 @@ from requorum.run.state import journal as journals
 from requorum.run.state import takeover
 
 
-def run_hooks(run: str, at: Where, operator: Operator, *, repeat: bool = False, ready_seconds: float = 30.0) -> Hooks:
+def run_hooks(
+    run: str, at: HostSelection, operator: Operator, *, repeat: bool = False, ready_seconds: float = 30.0
+) -> Hooks:
     """Run the inventory's hooks from the first one that has not succeeded; with ``repeat``, run all of them.
 
     Waits ``ready_seconds`` for one API server. A run of another machine is fetched from the hosts if ``at`` names them.

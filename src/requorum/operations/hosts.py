@@ -14,7 +14,7 @@ from requorum.etcd import binaries
 from requorum.etcd.binaries import Binaries
 from requorum.hosts.connection import Connections
 from requorum.hosts.location import location
-from requorum.hosts.parallel import at_once
+from requorum.hosts.parallel import parallel_map
 from requorum.hosts.ssh import known_hosts
 from requorum.hosts.ssh.address import Address
 from requorum.hosts.system import capabilities, net
@@ -32,7 +32,7 @@ ALL = "all"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Where:
+class HostSelection:
     """Which hosts, how they are reached, and where etcd's programs lie.
 
     ``typed``: the inventory was named on the command line, not by a variable. ``wait`` is how long hosts that do not answer yet
@@ -67,17 +67,17 @@ class Where:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class World:
+class ClusterAccess:
     """The hosts of an inventory, and the ways to them; ``programs`` are etcd's on this machine, where needed."""
 
     inventory: Inventory
     connections: Connections
     programs: Binaries | None
-    where: Where = Where()
+    where: HostSelection = HostSelection()
 
 
 @contextlib.contextmanager
-def opened(at: Where, powered_off: Sequence[str] = ()) -> Iterator[World]:
+def opened(at: HostSelection, powered_off: Sequence[str] = ()) -> Iterator[ClusterAccess]:
     """Open the hosts that were named; they are connected to when they are first asked something."""
     inventory = at.inventory()
     for note, names in _grouped(inventory.notes).items():
@@ -88,10 +88,10 @@ def opened(at: Where, powered_off: Sequence[str] = ()) -> Iterator[World]:
     addresses = {host.name: host.address for host in inventory.hosts}
     off = [*powered_off, *(host.name for host in inventory.hosts if host.member in powered_off)]
     with connected(addresses, at, off) as connections:
-        yield World(inventory=inventory, connections=connections, programs=programs, where=at)
+        yield ClusterAccess(inventory=inventory, connections=connections, programs=programs, where=at)
 
 
-def each_cluster(at: Where) -> list[Where]:
+def each_cluster(at: HostSelection) -> list[HostSelection]:
     """The cluster that was named; for :data:`ALL` each of the inventory's, the main one first."""
     if at.cluster != ALL:
         return [at]
@@ -100,14 +100,14 @@ def each_cluster(at: Where) -> list[Where]:
 
 
 @contextlib.contextmanager
-def opened_each(at: Where, powered_off: Sequence[str] = ()) -> Iterator[list[World]]:
+def opened_each(at: HostSelection, powered_off: Sequence[str] = ()) -> Iterator[list[ClusterAccess]]:
     """Open the hosts for :func:`each_cluster`."""
     with contextlib.ExitStack() as stack:
         yield [stack.enter_context(opened(one, powered_off)) for one in each_cluster(at)]
 
 
 @contextlib.contextmanager
-def of_plan(plan: "Plan", at: Where, without: Sequence[str] = ()) -> Iterator[Connections]:
+def of_plan(plan: "Plan", at: HostSelection, without: Sequence[str] = ()) -> Iterator[Connections]:
     """Connections to the hosts of a plan: as its inventory says now, where one is named, else as it was planned. Nobody waits for
     those that are to be done without."""
     addresses = {host.name: host.address for host in plan.hosts}
@@ -132,10 +132,10 @@ def absent(connections: Connections, without: Sequence[str] = ()) -> dict[str, s
         return ""
 
     names = connections.names()
-    return {name: reason for name, reason in zip(names, at_once(why, names), strict=True) if reason}
+    return {name: reason for name, reason in zip(names, parallel_map(why, names), strict=True) if reason}
 
 
-def programs_of_plan(plan: "Plan", at: Where) -> Binaries | None:
+def programs_of_plan(plan: "Plan", at: HostSelection) -> Binaries | None:
     """etcd's programs on this machine that replace those of a plan, where they were named."""
     plain = any(not member.deployment.supervised for member in plan.members)
     _require_linux_binaries(at, plain=plain)
@@ -146,7 +146,7 @@ def programs_of_plan(plan: "Plan", at: Where) -> Binaries | None:
     return None
 
 
-def _require_linux_binaries(at: Where, *, plain: bool) -> None:
+def _require_linux_binaries(at: HostSelection, *, plain: bool) -> None:
     """Refuse on macOS what needs etcd binaries that run both on this machine and on the hosts."""
     if plain:
         capabilities.require_linux("an inventory of plain etcd processes")
@@ -189,7 +189,9 @@ def _grouped(notes: Sequence[str]) -> dict[str, list[str]]:
 
 
 @contextlib.contextmanager
-def connected(addresses: Mapping[str, Address], where: Where, powered_off: Sequence[str] = ()) -> Iterator[Connections]:
+def connected(
+    addresses: Mapping[str, Address], where: HostSelection, powered_off: Sequence[str] = ()
+) -> Iterator[Connections]:
     """Connections to some hosts; those that do not answer yet are waited for, where that is wanted."""
     with Connections(dict(addresses), where.password(), where.tell) as connections:
         try:
@@ -210,7 +212,7 @@ def connected(addresses: Mapping[str, Address], where: Where, powered_off: Seque
         yield connections
 
 
-def _wait(connections: Connections, names: Sequence[str], where: Where) -> None:
+def _wait(connections: Connections, names: Sequence[str], where: HostSelection) -> None:
     deadline = time.monotonic() + where.wait
     for name in names:
         said = False

@@ -13,7 +13,7 @@ from requorum.errors import RequorumError, Unreachable, UsageError
 from requorum.hosts import machine
 from requorum.hosts.connection import Connection, Connections
 from requorum.hosts.credentials import masked
-from requorum.hosts.parallel import at_once, in_time, process_limit
+from requorum.hosts.parallel import call_with_timeout, parallel_map, process_limit
 from requorum.hosts.rpc.client import Lost
 from requorum.hosts.ssh import client
 from requorum.hosts.ssh.address import Address
@@ -21,7 +21,7 @@ from requorum.hosts.sweep import sweep
 from requorum.hosts.system import commands
 from requorum.inventory.inventory import Host
 from requorum.operations import workers
-from requorum.operations.hosts import Where
+from requorum.operations.hosts import HostSelection
 from requorum.procedures import shutdown
 from requorum.procedures.model import Plan
 from requorum.reasons import Reason, add_warnings
@@ -40,15 +40,15 @@ def silent(hosts: Sequence[Host], ask: Callable[[Host], object], seconds: float)
 
     def why(host: Host) -> str:
         try:
-            in_time(lambda: ask(host), seconds)
+            call_with_timeout(lambda: ask(host), seconds)
         except (RequorumError, OSError) as err:
             return str(err).removeprefix(f"{host.name}: ")
         return ""
 
-    return {host.name: reason for host, reason in zip(hosts, at_once(why, hosts), strict=True) if reason}
+    return {host.name: reason for host, reason in zip(hosts, parallel_map(why, hosts), strict=True) if reason}
 
 
-def power_off(plan: Plan, connections: Connections, at: Where, report: Shutdown, deadline: float) -> Shutdown:
+def power_off(plan: Plan, connections: Connections, at: HostSelection, report: Shutdown, deadline: float) -> Shutdown:
     """Switch a plan's hosts off, wave by wave, by a ``deadline`` on the monotonic clock. Returns the report with
     what came of it."""
     addresses = {host.name: host.address for host in plan.power.workers}
@@ -63,7 +63,7 @@ def power_off(plan: Plan, connections: Connections, at: Where, report: Shutdown,
             faults |= _workers_off({name: addresses[name] for name in wave}, at.password(), share, own)
         else:
             switch_off = partial(_off, seconds=min(OFF_SECONDS, share), own=own)
-            faults.update(zip(wave, at_once(switch_off, [connections[name] for name in wave]), strict=True))
+            faults.update(zip(wave, parallel_map(switch_off, [connections[name] for name in wave]), strict=True))
     if own:
         with Connections({name: addresses[name] for name in own if name in addresses}, at.password(), at.tell) as extra:
             try:
@@ -90,7 +90,7 @@ def _off(host: Connection, *, seconds: float, own: list[str]) -> str:
     """Switch a host off. Return why it was not seen to go, or an empty string."""
     deadline = time.monotonic() + seconds
     try:
-        return in_time(lambda: _await_disconnect(host, deadline) if _request_off(host, own) else "", seconds)
+        return call_with_timeout(lambda: _await_disconnect(host, deadline) if _request_off(host, own) else "", seconds)
     except (RequorumError, OSError, commands.ProgramError) as err:
         return str(err).removeprefix(f"{host.name}: ")
 
@@ -149,7 +149,7 @@ def _workers_off(addresses: Mapping[str, Address], password: str, seconds: float
     return {name: faults[name] for name in addresses}
 
 
-def wake_unreachable(command: str, hosts: Sequence[Host], at: Where) -> None:
+def wake_unreachable(command: str, hosts: Sequence[Host], at: HostSelection) -> None:
     """Run :func:`wake` for the hosts that cannot be reached, and report what failed."""
     results = sweep({host.name: host.address for host in hosts}, lambda _: None, at.password())
     errors = {name: error for name, error in results.items() if error is not None}
@@ -181,4 +181,4 @@ def wake(command: str, hosts: Sequence[Host]) -> list[str]:
             return f"{host.name} may not have been woken: {masked(str(err), os.environ)}"
         return ""
 
-    return [*filter(None, at_once(one, hosts if words else (), limit=process_limit(WAKE_PROCESSES)))]
+    return [*filter(None, parallel_map(one, hosts if words else (), limit=process_limit(WAKE_PROCESSES)))]

@@ -19,12 +19,12 @@ from requorum.etcdfiles import datadir
 from requorum.etcdfiles.faults import EtcdFileError
 from requorum.etcdfiles.mvcc.usage import Usage
 from requorum.evidence.model import Survey
-from requorum.hosts.parallel import at_once
+from requorum.hosts.parallel import parallel_map
 from requorum.hosts.system import files, flock, processes
 from requorum.hosts.timeouts import seconds_for
 from requorum.operations import check
 from requorum.operations import survey as surveys
-from requorum.operations.hosts import World
+from requorum.operations.hosts import ClusterAccess
 from requorum.operations.operator import Operator
 from requorum.procedures import recover, shutdown
 from requorum.procedures.model import PlanMember
@@ -51,7 +51,7 @@ PROBE = (
 
 
 def maintain(
-    world: World,
+    world: ClusterAccess,
     operator: Operator,
     *,
     dry_run: bool = False,
@@ -83,12 +83,12 @@ def maintain(
                 f"kubelet kills etcd while the alarm stands. It is stopped on {hosts} meanwhile; pods run on.", cluster
             )
             _alone(world, members)
-            at_once(lambda member: _out_of_the_loop(world, member, stack), looping)
+            parallel_map(lambda member: _out_of_the_loop(world, member, stack), looping)
             judged = surveys.judged(surveys.survey_hosts(world, in_full=False))
         asked, proof = _well(world, judged)
         found = Maintenance(
             cluster=cluster,
-            dbs=tuple(at_once(_size, asked)),
+            dbs=tuple(parallel_map(_size, asked)),
             usage=_usage(asked),
             alarms=proof.alarms,
             alarms_left=proof.alarms,
@@ -152,7 +152,7 @@ def _learners(survey: Survey) -> Iterator[Reason]:
             )
 
 
-def _gate_corrupt(world: World, survey: Survey) -> None:
+def _gate_corrupt(world: ClusterAccess, survey: Survey) -> None:
     """The alarm may name the member that noticed, so the hashes say who differs."""
     if not _alarmed(survey, alarms.CORRUPT):
         return
@@ -184,7 +184,7 @@ def _gate_loop(judged: SurveyAndVerdict, looping: Sequence[PlanMember]) -> None:
         raise _unwell(judged)
 
 
-def _out_of_the_loop(world: World, member: PlanMember, stack: contextlib.ExitStack) -> None:
+def _out_of_the_loop(world: ClusterAccess, member: PlanMember, stack: contextlib.ExitStack) -> None:
     """Have kubelet start etcd without its back-off, and stop kubelet before its probe has failed often enough."""
     host, config = world.connections[member.host], member.config
     deadline, reason = time.monotonic() + prove.HEALTH_SECONDS, "kubelet has not started it"
@@ -208,10 +208,10 @@ def _out_of_the_loop(world: World, member: PlanMember, stack: contextlib.ExitSta
 
 
 def _guard(
-    world: World, members: Sequence[PlanMember], paused: Sequence[PlanMember], target: Asked
+    world: ClusterAccess, members: Sequence[PlanMember], paused: Sequence[PlanMember], target: Asked
 ) -> contextlib.AbstractContextManager[None]:
     """Keep kubelet from killing etcd while ``target`` is defragmented. ``paused`` have their kubelet stopped already."""
-    at_once(lambda member: probes.set_timer(world.connections[member.host]), paused)
+    parallel_map(lambda member: probes.set_timer(world.connections[member.host]), paused)
     for member in members:
         if member.name == target.name and member not in paused:
             return probes.defragmenting(target.host, member.deployment)
@@ -227,14 +227,14 @@ def _unwell(judged: SurveyAndVerdict) -> Refused:
     )
 
 
-def _well(world: World, judged: SurveyAndVerdict) -> tuple[list[Asked], Proof]:
+def _well(world: ClusterAccess, judged: SurveyAndVerdict) -> tuple[list[Asked], Proof]:
     asked = check.serving(world, judged.survey)
     if judged.verdict.kind != model.HEALTHY or judged.verdict.unsurveyed or not asked:
         raise _unwell(judged)
     return asked, prove.compare(asked)
 
 
-def _alone(world: World, members: Sequence[PlanMember]) -> None:
+def _alone(world: ClusterAccess, members: Sequence[PlanMember]) -> None:
     """No run, and no other maintain, may take a second member out meanwhile."""
     for member in members:
         host, path = world.connections[member.host], lock.path_of(member).with_name(lock.BUSY)
@@ -295,7 +295,7 @@ def _make_room(
     for measured in actions:
         tell(measured)
         done.append(measured)
-    dbs = at_once(_size, asked)
+    dbs = parallel_map(_size, asked)
     fits = not any(0 < db.quota <= db.size for db in dbs)
     if fits and prove.compare(asked).alarms == (alarms.NOSPACE,):  # etcdctl disarms all that stand
         nospace.disarm(asked[0])
@@ -337,15 +337,15 @@ def _actions(
         before, began = _size(asked[0]), time.monotonic()
         nospace.compact(asked[0], last)
         # Each member deletes by itself, and counts pages as free a commit later: asked again, it answers when it is through.
-        at_once(lambda member: nospace.compact(member, last), asked)
+        parallel_map(lambda member: nospace.compact(member, last), asked)
         yield _measured(f"compact to revision {last}", before.in_use, _size(asked[0]).in_use, began)
     left = [*asked]
     while left:
-        member, before = min(zip(left, at_once(_size, left), strict=True), key=lambda pair: pair[1].leader)
+        member, before = min(zip(left, parallel_map(_size, left), strict=True), key=lambda pair: pair[1].leader)
         began = time.monotonic()
         with guard(member):
             prove.tell(member, "defrag", seconds=nospace.DEFRAG_SECONDS)
-        at_once(lambda one: prove.wait_healthy(one, lambda _: "", prove.SETTLE_SECONDS), asked)
+        parallel_map(lambda one: prove.wait_healthy(one, lambda _: "", prove.SETTLE_SECONDS), asked)
         yield _measured(f"defragment {member.name}", before.size, _size(member).size, began)
         left.remove(member)
 

@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterator, Sequence
 from requorum.errors import Refused, RequorumError, StoppedMidway
 from requorum.operations import after_recovery, recover
 from requorum.operations import plan as plans
-from requorum.operations.hosts import Where, World
+from requorum.operations.hosts import ClusterAccess, HostSelection
 from requorum.operations.operator import Operator
 from requorum.procedures.gates import NothingToRecover
 from requorum.reports.runs import Recovery
@@ -20,7 +20,7 @@ from requorum.shellwords import quote
 
 
 def recover_all(
-    worlds: Sequence[World],
+    worlds: Sequence[ClusterAccess],
     operator: Operator,
     *,
     powered_off: Sequence[str] = (),
@@ -32,11 +32,11 @@ def recover_all(
     Raises Refused, before anything is stopped, where one of them wants a word of its own.
     """
     recovered = _recover_each(worlds, operator, powered_off, without, tell)
-    yield from after_recovery.finish_all(recovered, worlds[0].where if worlds else Where(), operator, worlds)
+    yield from after_recovery.finish_all(recovered, worlds[0].where if worlds else HostSelection(), operator, worlds)
 
 
 def _recover_each(
-    worlds: Sequence[World],
+    worlds: Sequence[ClusterAccess],
     operator: Operator,
     powered_off: Sequence[str],
     without: Sequence[str],
@@ -60,7 +60,7 @@ def _recover_each(
         operator.show(found)
         operator.gate_name(found.plan.cluster)
         recover.gate_outage(found.plan, world.connections, world.programs, operator)
-    journals: list[tuple[Journal, World]] = []
+    journals: list[tuple[Journal, ClusterAccess]] = []
     current = ""
     try:
         for found, world in planned[1:]:
@@ -87,7 +87,7 @@ def _recover_each(
 
 
 @contextlib.contextmanager
-def turn_of(world: World, worlds: Sequence[World], done: Sequence[str] = ()) -> Iterator[None]:
+def turn_of(world: ClusterAccess, worlds: Sequence[ClusterAccess], done: Sequence[str] = ()) -> Iterator[None]:
     """Let an error say which of several clusters it is about. ``done`` says what the turns before have changed: after any, the
     command has stopped midway."""
     try:

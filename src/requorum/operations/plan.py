@@ -12,11 +12,11 @@ import msgspec
 from requorum.errors import Refused, RequorumError, UsageError
 from requorum.evidence import codec
 from requorum.evidence.model import Peer, Survey
-from requorum.hosts.connection import Connection, Here
-from requorum.hosts.parallel import at_once
+from requorum.hosts.connection import Connection, LocalConnection
+from requorum.hosts.parallel import parallel_map
 from requorum.hosts.system import files
 from requorum.operations import survey as surveys
-from requorum.operations.hosts import World
+from requorum.operations.hosts import ClusterAccess
 from requorum.procedures import names, recover
 from requorum.procedures.model import Plan
 from requorum.proof import access
@@ -33,7 +33,7 @@ from requorum.verdict.model import REBUILD, START_AS_IS
 
 
 def plan_recovery(
-    world: World,
+    world: ClusterAccess,
     *,
     snapshots: Sequence[str] = (),
     source: str = "",
@@ -56,7 +56,12 @@ def plan_recovery(
 
 
 def from_verdict(
-    world: World, judged: SurveyAndVerdict, *, powered_off: Sequence[str], without: Sequence[str] = (), source: str = ""
+    world: ClusterAccess,
+    judged: SurveyAndVerdict,
+    *,
+    powered_off: Sequence[str],
+    without: Sequence[str] = (),
+    source: str = "",
 ) -> Planned:
     """The same, where every disk was just read in full."""
     off = with_members(world, judged.survey, powered_off)
@@ -75,7 +80,7 @@ def from_verdict(
     return Planned(survey=judged.survey, verdict=judged.verdict, plan=runbook.written_out(made))
 
 
-def obstacle(world: World, judged: SurveyAndVerdict, powered_off: Sequence[str] = ()) -> str:
+def obstacle(world: ClusterAccess, judged: SurveyAndVerdict, powered_off: Sequence[str] = ()) -> str:
     """What a recovery would be refused for, with what helps; empty where nothing is known, or none is called for."""
     if judged.verdict.kind not in (START_AS_IS, REBUILD):
         return ""
@@ -111,7 +116,7 @@ def new_run() -> str:
     return f"{datetime.datetime.now(datetime.UTC):%Y%m%d-%H%M%S}-{secrets.token_hex(2)}"
 
 
-def with_members(world: World, survey: Survey, powered_off: Sequence[str]) -> tuple[str, ...]:
+def with_members(world: ClusterAccess, survey: Survey, powered_off: Sequence[str]) -> tuple[str, ...]:
     """Return the hosts that are off and the members on them; raises UsageError for a name that is unknown or ambiguous."""
     if not powered_off:
         return ()
@@ -121,7 +126,7 @@ def with_members(world: World, survey: Survey, powered_off: Sequence[str]) -> tu
     return tuple(dict.fromkeys(filter(None, [*off, *as_typed])))
 
 
-def gate_powered_off(world: World, survey: Survey, powered_off: Sequence[str]) -> None:
+def gate_powered_off(world: ClusterAccess, survey: Survey, powered_off: Sequence[str]) -> None:
     """What was called powered off, and answers at one of its addresses, is not: exit 4.
 
     It is tried from here and from every host that was surveyed: the operator's own way may be what is broken.
@@ -129,7 +134,7 @@ def gate_powered_off(world: World, survey: Survey, powered_off: Sequence[str]) -
     hosts = {host.name: host for host in world.inventory.hosts}
     peers = [peer for member in survey.members if member.readable_db for peer in member.readable_db.peers]
     nodes = names.of_survey(survey).nodes if powered_off else ()
-    tried: list[Connection] = [Here("this machine")]
+    tried: list[Connection] = [LocalConnection("this machine")]
     tried += [world.connections[host.name] for host in survey.hosts if not host.unreachable]
     for name in powered_off:
         member = hosts[name].member if name in hosts else ""
@@ -144,7 +149,7 @@ def gate_powered_off(world: World, survey: Survey, powered_off: Sequence[str]) -
         urls |= {url for node in nodes if node.is_called(name) and not node.answers for url in node.peer_urls}
         surveyed = {member.name for member in survey.members}
         wanted = [(connection, url) for url in sorted(urls) for connection in tried] if name not in surveyed else []
-        answers = at_once(lambda pair: status.answers(*pair), wanted)
+        answers = parallel_map(lambda pair: status.answers(*pair), wanted)
         for (connection, url), answered in zip(wanted, answers, strict=True):
             if answered:
                 raise Refused(

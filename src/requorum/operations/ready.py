@@ -16,13 +16,13 @@ from requorum.deployments import kubelet, name_resolution
 from requorum.errors import RequorumError
 from requorum.evidence.model import HostEvidence, MemberEvidence, Survey
 from requorum.hosts.connection import SUDO_UNRESOLVED, Connection
-from requorum.hosts.parallel import at_once
+from requorum.hosts.parallel import parallel_map
 from requorum.hosts.ssh import client
 from requorum.hosts.system import cri, files, member_files
 from requorum.inventory.inventory import Inventory
 from requorum.operations import plan as plans
 from requorum.operations import survey as surveys
-from requorum.operations.hosts import World
+from requorum.operations.hosts import ClusterAccess
 from requorum.procedures import outage, recover
 from requorum.procedures.authentication import user_store
 from requorum.procedures.model import PlanMember
@@ -45,7 +45,7 @@ _CRIO_WIPES = (
 )
 
 
-def check_ready(world: World, *, powered_off: Sequence[str] = ()) -> Ready:
+def check_ready(world: ClusterAccess, *, powered_off: Sequence[str] = ()) -> Ready:
     """Try all that a recovery needs, on every host at once, and write the result down. A host that fails is a finding."""
     look = partial(gather.survey_hosts, in_full=False, powered_off=powered_off)
     survey = look(world.inventory, world.connections, world.programs)
@@ -57,7 +57,7 @@ def check_ready(world: World, *, powered_off: Sequence[str] = ()) -> Ready:
         for member in survey.members
         if not readiness.not_understood(member)
     }
-    tried = at_once(lambda host: list(_tried(world, survey, host, members.get(host.name))), survey.hosts)
+    tried = parallel_map(lambda host: list(_tried(world, survey, host, members.get(host.name))), survey.hosts)
     findings = [
         Finding(code=readiness.CODES[name], level=level, subject=host.name, text=fault, name=name)
         for host, results in zip(survey.hosts, tried, strict=True)
@@ -146,7 +146,7 @@ def _passed(results: Sequence[Tried]) -> tuple[str, ...]:
     return tuple(dict.fromkeys(name for name, _, _ in results if name not in failed))
 
 
-def _tried(world: World, survey: Survey, host: HostEvidence, member: PlanMember | None) -> Iterator[Tried]:
+def _tried(world: ClusterAccess, survey: Survey, host: HostEvidence, member: PlanMember | None) -> Iterator[Tried]:
     if host.unreachable:
         address = next(one.address for one in world.inventory.hosts if one.name == host.name)
         why = host.unreachable.removeprefix(f"{host.name}: ")

@@ -9,7 +9,7 @@ from pathlib import Path
 
 from requorum.errors import Refused, RequorumError, UsageError
 from requorum.evidence.model import Survey
-from requorum.hosts.connection import Here
+from requorum.hosts.connection import LocalConnection
 from requorum.operations import plan as plans
 from requorum.operations import survey as surveys
 from requorum.operations.hosts import find_programs
@@ -114,11 +114,11 @@ def _audited(survey: Survey, verdict: Verdict, built: Path) -> Audit:
     """Compare what was built with every db that counts."""
     names = witnesses(verdict)
     others = [
-        audit.Db(name=member.name, host=Here(), path=member.readable_db.path)
+        audit.Db(name=member.name, host=LocalConnection(), path=member.readable_db.path)
         for member in survey.members
         if member.name in names and member.readable_db
     ]
-    return audit.audit(audit.Db(name="source", host=Here(), path=str(built)), others)
+    return audit.audit(audit.Db(name="source", host=LocalConnection(), path=str(built)), others)
 
 
 def _warnings(survey: Survey, verdict: Verdict, source: Source, audited: Audit, *, named: bool) -> tuple[Reason, ...]:

@@ -16,7 +16,7 @@ from requorum.hosts.system import files
 from requorum.operations import after_recovery, hosts, run_hosts
 from requorum.operations import plan as plans
 from requorum.operations.blockers import Blockers
-from requorum.operations.hosts import Where, World
+from requorum.operations.hosts import ClusterAccess, HostSelection
 from requorum.operations.operator import Operator
 from requorum.procedures.model import Plan
 from requorum.procedures.names import of_plan
@@ -42,7 +42,7 @@ from requorum.verdict.decide import decide
 
 
 def recover(
-    world: World,
+    world: ClusterAccess,
     operator: Operator,
     *,
     snapshots: Sequence[str] = (),
@@ -68,7 +68,7 @@ def recover(
     return report
 
 
-def begin(planned: Planned, world: World, operator: Operator, *, take_over: bool = False) -> Recovery:
+def begin(planned: Planned, world: ClusterAccess, operator: Operator, *, take_over: bool = False) -> Recovery:
     """Carry out what was planned just now; what was surveyed is kept beside the run's journal."""
     if not take_over:
         _gate_unfinished(planned, world)
@@ -80,7 +80,7 @@ def begin(planned: Planned, world: World, operator: Operator, *, take_over: bool
     )
 
 
-def _gate_unfinished(planned: Planned, world: World) -> None:
+def _gate_unfinished(planned: Planned, world: ClusterAccess) -> None:
     """Raise Locked before anything is shown or asked if an unfinished run holds a lock that this one needs."""
     blockers = Blockers(world, SurveyAndVerdict(survey=planned.survey, verdict=planned.verdict))
     members = {member.host: member for member in planned.plan.members}
@@ -109,7 +109,7 @@ def begun(planned: Planned, connections: Connections) -> Journal:
     return journal
 
 
-def recover_saved(plan: Plan, at: Where, operator: Operator) -> Recovery:
+def recover_saved(plan: Plan, at: HostSelection, operator: Operator) -> Recovery:
     """Carry out a plan that was saved, if the disks still say what it was made from."""
     operator.gate_presence()
     operator.gate_name(plan.cluster)
@@ -123,7 +123,7 @@ def recover_saved(plan: Plan, at: Where, operator: Operator) -> Recovery:
 
 
 def resume(
-    run: str, at: Where, operator: Operator, *, take_over: bool = False, without: Sequence[str] = ()
+    run: str, at: HostSelection, operator: Operator, *, take_over: bool = False, without: Sequence[str] = ()
 ) -> Recovery:
     """Go on with a run that was interrupted, from its journal: here, or from what lies on its hosts. ``take_over``: the holder
     of its lock is certainly gone; ``without`` are hosts that are, where the others are enough."""
@@ -151,7 +151,7 @@ def gate_recovery(journal: Journal) -> None:
         )
 
 
-def remaining(run: str, at: Where) -> list[str]:
+def remaining(run: str, at: HostSelection) -> list[str]:
     """What is left of a run, as the lines of a runbook; changes nothing on its hosts."""
     with opened(run, at) as journal:
         if journal.state:
@@ -200,7 +200,7 @@ def hosts_named(plan: Plan, names: Sequence[str]) -> tuple[str, ...]:
 
 
 @contextlib.contextmanager
-def opened(run: str, at: Where, without: Sequence[str] = ()) -> Iterator[Journal]:
+def opened(run: str, at: HostSelection, without: Sequence[str] = ()) -> Iterator[Journal]:
     """The journal of a run, with the ways to its hosts; one that is not known here is fetched from the hosts. Those that do not
     answer, and those to be done ``without``, are in its ``absent``."""
     if not journals.known_here(run) and (at := run_hosts.for_run(run, at)).given:

@@ -6,7 +6,7 @@ from requorum.operations import check, recover, rollback
 from requorum.operations import plan as plans
 from requorum.operations import survey as surveys
 from requorum.operations.blockers import Blockers
-from requorum.operations.hosts import World
+from requorum.operations.hosts import ClusterAccess
 from requorum.operations.operator import Operator
 from requorum.procedures import names
 from requorum.procedures.replace import member_named, replace_plan, serves
@@ -17,18 +17,18 @@ from requorum.run.engine import runbook
 from requorum.run.support import live_guard
 
 
-def plan_replacement(world: World, name: str, *, on: str = "", powered_off: Sequence[str] = ()) -> Planned:
+def plan_replacement(world: ClusterAccess, name: str, *, on: str = "", powered_off: Sequence[str] = ()) -> Planned:
     """What would be done to replace a member; ``on`` is another host of the inventory that takes its place (empty: its own)."""
     return _plan(world, _survey(world, powered_off), name, on, powered_off)
 
 
-def _survey(world: World, powered_off: Sequence[str]) -> SurveyAndVerdict:
+def _survey(world: ClusterAccess, powered_off: Sequence[str]) -> SurveyAndVerdict:
     survey = surveys.survey_hosts(world, (), powered_off, in_full=False)
     check.require_root(world, survey)
     return surveys.judged(survey)
 
 
-def _plan(world: World, judged: SurveyAndVerdict, name: str, on: str, powered_off: Sequence[str]) -> Planned:
+def _plan(world: ClusterAccess, judged: SurveyAndVerdict, name: str, on: str, powered_off: Sequence[str]) -> Planned:
     made = replace_plan(
         judged.survey,
         judged.verdict,
@@ -44,7 +44,9 @@ def _plan(world: World, judged: SurveyAndVerdict, name: str, on: str, powered_of
     return Planned(survey=judged.survey, verdict=judged.verdict, plan=runbook.written_out(made))
 
 
-def replace(world: World, name: str, operator: Operator, *, on: str = "", powered_off: Sequence[str] = ()) -> Recovery:
+def replace(
+    world: ClusterAccess, name: str, operator: Operator, *, on: str = "", powered_off: Sequence[str] = ()
+) -> Recovery:
     """Replace a member: a snapshot first, removed, set aside, added as a learner, promoted, compared."""
     operator.gate_presence()
     judged = _survey(world, powered_off)
@@ -59,7 +61,7 @@ def replace(world: World, name: str, operator: Operator, *, on: str = "", powere
 
 
 def _finish_rollback(
-    world: World, judged: SurveyAndVerdict, name: str, operator: Operator, powered_off: Sequence[str]
+    world: ClusterAccess, judged: SurveyAndVerdict, name: str, operator: Operator, powered_off: Sequence[str]
 ) -> bool:
     """Finish a rollback that skipped this member's host. Returns whether there was one."""
     name = member_named(names.of_survey(judged.survey), name, powered_off=powered_off)

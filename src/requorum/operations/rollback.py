@@ -11,10 +11,10 @@ from requorum import shellwords
 from requorum.deployments import kinds
 from requorum.deployments.values import BY_HAND
 from requorum.errors import Locked, Refused, RequorumError, UsageError
-from requorum.hosts.parallel import at_once
+from requorum.hosts.parallel import parallel_map
 from requorum.hosts.system import files, net
 from requorum.operations import hosts, recover
-from requorum.operations.hosts import Where
+from requorum.operations.hosts import HostSelection
 from requorum.operations.operator import Operator
 from requorum.procedures.model import PlanMember, trees_of, work_of
 from requorum.reports.runs import PartLeft, Refusal, Rollback, RollbackPreview
@@ -33,7 +33,7 @@ from requorum.state import state_folder
 
 def roll_back(
     run: str,
-    at: Where,
+    at: HostSelection,
     operator: Operator,
     *,
     discard_writes: int = 0,
@@ -61,7 +61,7 @@ def roll_back(
         return _carry_out(context, operator, first)
 
 
-def finish_fenced(run: str, at: Where, operator: Operator) -> bool:
+def finish_fenced(run: str, at: HostSelection, operator: Operator) -> bool:
     """Finish a rollback that has begun, but leave etcd fenced where it is rolled back now. The caller asks the operator.
 
     Returns False, and changes nothing, if a later run has superseded the rest.
@@ -89,7 +89,7 @@ def _carry_out(context: Context, operator: Operator, first: int) -> Rollback:
 
 def dry_run(
     run: str,
-    at: Where,
+    at: HostSelection,
     *,
     discard_writes: int | None = None,
     take_over: bool = False,
@@ -140,7 +140,7 @@ def _borrowed(run: str) -> Iterator[None]:
                 shutil.rmtree(folder)
 
 
-def _context(journal: Journal, at: Where, *, take_over: bool) -> Context:
+def _context(journal: Journal, at: HostSelection, *, take_over: bool) -> Context:
     assert journal.connections is not None
     return Context(
         journal=journal,
@@ -240,7 +240,7 @@ def _report(context: Context, first: int, undone: int, left: dict[str, str]) -> 
         counted = Count(writes=journal.discarded, exact=False)
     if counted.writes or journal.discarded:
         _record(journal, counted)
-    running = at_once(partial(_is_running, context), members)
+    running = parallel_map(partial(_is_running, context), members)
     held = [member for member in members if left and _is_held(context, member)]
     return Rollback(
         run=context.plan.run,

@@ -10,7 +10,7 @@ from requorum.errors import RequorumError
 from requorum.inventory import find
 from requorum.inventory.inventory import Host, Inventory
 from requorum.operations import hosts
-from requorum.operations.hosts import Where, World
+from requorum.operations.hosts import ClusterAccess, HostSelection
 from requorum.procedures.model import Plan
 from requorum.run.state import journal as journals
 from requorum.run.state.journal import Journal
@@ -18,12 +18,12 @@ from requorum.run.support.context import Context
 from requorum.state import state_folder
 
 
-def has_inventory(at: Where) -> bool:
+def has_inventory(at: HostSelection) -> bool:
     """Return whether hosts were named, or the current directory has an inventory."""
     return at.given or any(Path(name).is_file() for name in find.DEFAULTS)
 
 
-def for_run(run: str, at: Where) -> Where:
+def for_run(run: str, at: HostSelection) -> HostSelection:
     """Return ``at``, with the current directory's inventory if this machine has never seen the run."""
     recorded = journals.is_run_name(run) and (state_folder() / "records" / run).is_dir()
     if at.given or journals.known_here(run) or recorded or not has_inventory(at):
@@ -31,7 +31,7 @@ def for_run(run: str, at: Where) -> Where:
     return replace(at, inventory_path=at.inventory().path)
 
 
-def context_of(journal: Journal, at: Where) -> Context:
+def context_of(journal: Journal, at: HostSelection) -> Context:
     """Return a context for reading a run's members. Without etcd's binaries, their disks are read instead."""
     assert journal.connections is not None
     programs = None
@@ -41,14 +41,16 @@ def context_of(journal: Journal, at: Where) -> Context:
 
 
 @contextlib.contextmanager
-def world_of(plan: Plan, at: Where, powered_off: Sequence[str] = ()) -> Iterator[World]:
+def world_of(plan: Plan, at: HostSelection, powered_off: Sequence[str] = ()) -> Iterator[ClusterAccess]:
     """Open the inventory that was named, or the current directory's if it has the plan's hosts; else the plan's hosts."""
     if at.given or (has_inventory(at) and _describes(at.inventory(), plan)):
         with hosts.opened(at, powered_off) as world:
             yield world
         return
     with hosts.of_plan(plan, at, powered_off) as connections:
-        yield World(inventory=inventory_of(plan), connections=connections, programs=hosts.programs_of_plan(plan, at))
+        yield ClusterAccess(
+            inventory=inventory_of(plan), connections=connections, programs=hosts.programs_of_plan(plan, at)
+        )
 
 
 def inventory_of(plan: Plan) -> Inventory:

@@ -5,10 +5,10 @@ from dataclasses import replace
 from functools import partial
 
 from requorum.errors import RequorumError
-from requorum.hosts.parallel import at_once
+from requorum.hosts.parallel import parallel_map
 from requorum.operations import hosts, records, run_hosts
 from requorum.operations.cleanup import clean_up
-from requorum.operations.hosts import Where
+from requorum.operations.hosts import HostSelection
 from requorum.reports.runs import Cleaned, RunOnHosts, Runs
 from requorum.run.state import journal as journals
 from requorum.run.state import takeover
@@ -17,7 +17,7 @@ from requorum.run.state.journal import Journal
 __all__ = ["Cleaned", "clean_up", "known"]
 
 
-def known(at: Where) -> Runs:
+def known(at: HostSelection) -> Runs:
     """Return the runs that were begun on this machine, oldest first, and those on the hosts if there is an inventory.
 
     Somebody else may have continued a run that did not end here, so its hosts are asked in any case.
@@ -25,7 +25,7 @@ def known(at: Where) -> Runs:
     on_hosts, unasked = _on_hosts(at)
     begun, faults = journals.all_runs()
     rows, lost = records.closed()
-    rows += map(records.of, at_once(partial(_as_hosts_say, at), begun))
+    rows += map(records.of, parallel_map(partial(_as_hosts_say, at), begun))
     return Runs(
         runs=tuple(sorted(rows, key=lambda row: row.began)),
         unreadable=(*faults, *lost),
@@ -34,7 +34,7 @@ def known(at: Where) -> Runs:
     )
 
 
-def _on_hosts(at: Where) -> tuple[tuple[RunOnHosts, ...], tuple[str, ...]]:
+def _on_hosts(at: HostSelection) -> tuple[tuple[RunOnHosts, ...], tuple[str, ...]]:
     """Return the runs on the hosts, and why some were not asked. Only an inventory on the command line has to be valid."""
     if not run_hosts.has_inventory(at):
         return (), ()
@@ -51,7 +51,7 @@ def _on_hosts(at: Where) -> tuple[tuple[RunOnHosts, ...], tuple[str, ...]]:
     return runs, tuple(f"{host}: {why}" for host, why in absent.items())
 
 
-def _as_hosts_say(where: Where, journal: Journal) -> Journal:
+def _as_hosts_say(where: HostSelection, journal: Journal) -> Journal:
     """A run that has not ended as far as this machine knows, with what its hosts say; as it is where they do not answer."""
     if not journal.begun or journal.state in (journals.FINISHED, journals.ROLLED_BACK):
         return journal

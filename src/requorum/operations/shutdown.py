@@ -10,13 +10,13 @@ from dataclasses import replace
 from requorum.errors import Locked, RequorumError, Unreachable, UsageError
 from requorum.evidence.model import SHUTDOWN, Survey
 from requorum.evidence.shutdown_record import PowerOff
-from requorum.hosts.parallel import at_once, in_time
+from requorum.hosts.parallel import call_with_timeout, parallel_map
 from requorum.hosts.system import net
 from requorum.operations import hosts, machines, multi_cluster, recover
 from requorum.operations import plan as plans
 from requorum.operations import shutdown_checks as checks
 from requorum.operations import survey as surveys
-from requorum.operations.hosts import Where, World
+from requorum.operations.hosts import ClusterAccess, HostSelection
 from requorum.operations.operator import Operator
 from requorum.procedures import shutdown as procedure
 from requorum.procedures.model import Plan, Power
@@ -41,8 +41,8 @@ LEAST_REACH_SECONDS = 5.0
 
 
 def plan_shutdown(
-    at: Where,
-    worlds: Sequence[World],
+    at: HostSelection,
+    worlds: Sequence[ClusterAccess],
     wanted: Power,
     *,
     back_by: datetime.date | None = None,
@@ -50,7 +50,7 @@ def plan_shutdown(
     within: float = math.inf,
     take_over: bool = False,
     gate_name: Callable[[str], object] = str,
-) -> list[tuple[World, Planned]]:
+) -> list[tuple[ClusterAccess, Planned]]:
     """What would be done, cluster by cluster; a plan without phases for one that is shut down already. Certificates must last
     until the end of the day ``back_by``. ``within`` (seconds) forces it, and bounds what is waited for.
 
@@ -59,7 +59,7 @@ def plan_shutdown(
     wanted = replace(wanted, force=wanted.force or math.isfinite(within))
     passed_over: list[str] = []
 
-    def one(world: World) -> tuple[World, Planned] | None:
+    def one(world: ClusterAccess) -> tuple[ClusterAccess, Planned] | None:
         first = world is worlds[0]
         own = wanted if first else replace(wanted, drain=0.0, kubeconfig="")
         try:
@@ -74,14 +74,14 @@ def plan_shutdown(
         return world, planned
 
     # With time to spare the operator may be asked for host keys, and that takes this thread.
-    every = [*filter(None, map(one, worlds) if math.isinf(within) else at_once(one, worlds))]
+    every = [*filter(None, map(one, worlds) if math.isinf(within) else parallel_map(one, worlds))]
     in_turn = procedure.in_turn([planned.plan for _, planned in every], passed_over)
     return [(world, replace(planned, plan=plan)) for (world, planned), plan in zip(every, in_turn, strict=True)]
 
 
 def _plan(
-    at: Where,
-    world: World,
+    at: HostSelection,
+    world: ClusterAccess,
     wanted: Power,
     back_by: datetime.date | None,
     powered_off: Sequence[str],
@@ -130,7 +130,7 @@ def _plan(
     against += procedure.objections(survey, verdict, off)
     against += checks.check_workers(at, wanted, back_by) if math.isinf(within) else ()
     try:
-        more, pointed_out, kubernetes = in_time(
+        more, pointed_out, kubernetes = call_with_timeout(
             lambda: checks.check_cluster(world, survey, wanted, back_by), CHECKS * within
         )
     except (RequorumError, OSError) as err:
@@ -143,7 +143,7 @@ def _plan(
     return Planned(survey=survey, verdict=verdict, plan=runbook.written_out(made))
 
 
-def _surveyed(world: World, off: Sequence[str], within: float) -> tuple[Survey, dict[str, str]]:
+def _surveyed(world: ClusterAccess, off: Sequence[str], within: float) -> tuple[Survey, dict[str, str]]:
     """The survey, and the hosts that a time limit does not wait for: one that does not answer, or whose disk hangs."""
     if math.isinf(within):
         return surveys.survey_hosts(world, (), off, in_full=False), {}
@@ -156,14 +156,14 @@ def _surveyed(world: World, off: Sequence[str], within: float) -> tuple[Survey, 
         return surveys.survey_hosts(world, (), (*off, *without), in_full=False), without
 
     with contextlib.suppress(TimeoutError):
-        return in_time(look, seconds)
+        return call_with_timeout(look, seconds)
     silent |= machines.silent(
         [host for host in every if host.name not in silent],
         lambda host: gather.survey_member(host, world.connections[host.name], world.programs, in_full=False),
         seconds,
     )
     try:
-        return in_time(look, max(within / 2, power.MUST_SECONDS))
+        return call_with_timeout(look, max(within / 2, power.MUST_SECONDS))
     except TimeoutError as err:
         raise Unreachable(
             "no host has told in time what it runs",
@@ -178,7 +178,7 @@ def _must_yield(err: Exception) -> bool:
 
 
 def shut_down(
-    at: Where,
+    at: HostSelection,
     operator: Operator,
     wanted: Power,
     *,
@@ -223,7 +223,9 @@ def shut_down(
             yield reports[-1]
 
 
-def _carried_out(planned: Planned, world: World, operator: Operator, deadline: float, *, take_over: bool) -> Shutdown:
+def _carried_out(
+    planned: Planned, world: ClusterAccess, operator: Operator, deadline: float, *, take_over: bool
+) -> Shutdown:
     if not planned.plan.phases:
         return _already(planned)
     if planned.plan.power.force:
@@ -234,7 +236,7 @@ def _carried_out(planned: Planned, world: World, operator: Operator, deadline: f
 
 
 def resume(
-    run: str, at: Where, operator: Operator, *, take_over: bool = False, without: Sequence[str] = ()
+    run: str, at: HostSelection, operator: Operator, *, take_over: bool = False, without: Sequence[str] = ()
 ) -> Shutdown:
     """Go on with a shutdown, without a time limit; what a boot has started since is stopped again."""
     with recover.opened(run, at, without) as journal, recover.by_state(journal):
@@ -252,7 +254,9 @@ def resume(
         return report
 
 
-def _hurried(planned: Planned, world: World, operator: Operator, deadline: float, *, take_over: bool) -> Shutdown:
+def _hurried(
+    planned: Planned, world: ClusterAccess, operator: Operator, deadline: float, *, take_over: bool
+) -> Shutdown:
     """The plan while it goes well; else the last resort, in the time that was kept for it."""
     plan, journal = planned.plan, None
     limit = deadline - min(LAST_RESORT * (deadline - time.monotonic()), power.MUST_SECONDS)
@@ -260,7 +264,7 @@ def _hurried(planned: Planned, world: World, operator: Operator, deadline: float
         watched = replace(operator, watch=lambda: contextlib.nullcontext(watch))
         try:
             journal = begun = recover.begun(planned, world.connections)
-            in_time(
+            call_with_timeout(
                 lambda: recover.carry_out(
                     begun, world.programs, watched, fresh=True, take_over=take_over, deadline=limit
                 ),

@@ -7,12 +7,12 @@ from collections.abc import Sequence
 
 from requorum.errors import RequorumError
 from requorum.evidence.model import Survey
-from requorum.hosts.parallel import at_once, in_time
+from requorum.hosts.parallel import call_with_timeout, parallel_map
 from requorum.hosts.system import net
 from requorum.inventory.inventory import Host, neighbours
 from requorum.kubernetes import nodes, objects
 from requorum.operations import check, workers
-from requorum.operations.hosts import Where, World
+from requorum.operations.hosts import ClusterAccess, HostSelection
 from requorum.procedures import shutdown as procedure
 from requorum.procedures.model import Power
 from requorum.proof.kubernetes import kubectl_for
@@ -22,7 +22,7 @@ from requorum.survey.member.tls import of_kubernetes
 from requorum.verdict.cluster.wal_checks import runs_now
 
 
-def answering_unseen(world: World, survey: Survey) -> tuple[str, ...]:
+def answering_unseen(world: ClusterAccess, survey: Survey) -> tuple[str, ...]:
     """The members whose hosts were not reached, and that answer their peers."""
     seen = [member for member in survey.members if procedure.understood(member)]
     peers = {peer for member in seen if member.readable_db for peer in member.readable_db.peers}
@@ -33,12 +33,12 @@ def answering_unseen(world: World, survey: Survey) -> tuple[str, ...]:
         if peer.name not in {"", *(one.name for one in seen)}
     ]
     with contextlib.suppress(RequorumError):
-        answers = at_once(lambda pair: world.connections[seen[0].host].call(net.answers, pair[1], 1.0), tried)
+        answers = parallel_map(lambda pair: world.connections[seen[0].host].call(net.answers, pair[1], 1.0), tried)
         return tuple(sorted({name for (name, _), answered in zip(tried, answers, strict=True) if answered}))
     return tuple(sorted({name for name, _ in tried}))  # the probe failed, so any of them may be running
 
 
-def other_clusters(world: World, survey: Survey, seconds: float) -> dict[str, list[str]]:
+def other_clusters(world: ClusterAccess, survey: Survey, seconds: float) -> dict[str, list[str]]:
     """The other clusters that run on these hosts, each with its hosts; one that does not tell in time counts."""
     reached = {host.name for host in survey.hosts if not host.unreachable}
 
@@ -47,23 +47,25 @@ def other_clusters(world: World, survey: Survey, seconds: float) -> dict[str, li
             return False
         way = world.connections[host.name]
         try:
-            return runs_now(in_time(lambda: gather.survey_member(host, way, world.programs, in_full=False), seconds))
+            return runs_now(
+                call_with_timeout(lambda: gather.survey_member(host, way, world.programs, in_full=False), seconds)
+            )
         except (RequorumError, OSError):
             return True
 
     return {
         name: names
         for name, other in neighbours(world.inventory).items()
-        if (names := [host.name for host, up in zip(other.hosts, at_once(runs, other.hosts), strict=True) if up])
+        if (names := [host.name for host, up in zip(other.hosts, parallel_map(runs, other.hosts), strict=True) if up])
     }
 
 
-def of_workers(at: Where, wanted: Power, back_by: datetime.date | None) -> list[str]:
+def of_workers(at: HostSelection, wanted: Power, back_by: datetime.date | None) -> list[str]:
     """Return the text of :func:`check_workers`."""
     return [reason.text for reason in check_workers(at, wanted, back_by)]
 
 
-def check_workers(at: Where, wanted: Power, back_by: datetime.date | None) -> list[Reason]:
+def check_workers(at: HostSelection, wanted: Power, back_by: datetime.date | None) -> list[Reason]:
     """What speaks against it there, if they are to go off or a day is named: a kubelet cannot renew a certificate
     that has ended."""
     if not wanted.workers or not (wanted.poweroff or back_by):
@@ -90,7 +92,7 @@ def _end_of(day: datetime.date) -> float:
 
 
 def of_cluster(
-    world: World, survey: Survey, wanted: Power, back_by: datetime.date | None
+    world: ClusterAccess, survey: Survey, wanted: Power, back_by: datetime.date | None
 ) -> tuple[list[str], list[str], bool]:
     """Return the result of :func:`check_cluster` as text."""
     against, pointed_out, kubernetes = check_cluster(world, survey, wanted, back_by)
@@ -98,7 +100,7 @@ def of_cluster(
 
 
 def check_cluster(
-    world: World, survey: Survey, wanted: Power, back_by: datetime.date | None
+    world: ClusterAccess, survey: Survey, wanted: Power, back_by: datetime.date | None
 ) -> tuple[list[Reason], list[Reason], bool]:
     """What speaks against a shutdown, what is only pointed out, and whether Kubernetes can be told."""
     proof, fault, _, differ = check.comparison(world, survey)
@@ -116,7 +118,7 @@ def check_cluster(
         ways = [world.connections[host.name] for host in survey.hosts if not host.unreachable]
         kubectl = kubectl_for(check.serving(world, survey)[0], wanted.kubeconfig, ways) if proof else None
         if kubectl:
-            every, rolling = at_once(lambda listed: listed(kubectl), (nodes.listed, nodes.rollouts))
+            every, rolling = parallel_map(lambda listed: listed(kubectl), (nodes.listed, nodes.rollouts))
             pointed_out += objects.under_way(every, rolling)
             pointed_out += _unnamed(world, [node.name for node in every]) if wanted.poweroff else ()
         elif proof and (wanted.drain or wanted.kubeconfig):
@@ -133,7 +135,7 @@ def check_cluster(
     return against, pointed_out, kubectl is not None
 
 
-def _unnamed(world: World, names: Sequence[str]) -> list[Reason]:
+def _unnamed(world: ClusterAccess, names: Sequence[str]) -> list[Reason]:
     known = {host.name.lower().partition(".")[0] for host in (*world.inventory.hosts, *world.inventory.workers)}
     others = objects.some([name for name in names if name.partition(".")[0] not in known])
     return (

@@ -11,7 +11,7 @@ from requorum.deployments import name_resolution
 from requorum.errors import Refused, RequorumError, StoppedMidway, Unreachable, UsageError
 from requorum.evidence.model import STARTUP, Survey, Unknown
 from requorum.hosts import machine
-from requorum.hosts.parallel import at_once
+from requorum.hosts.parallel import parallel_map
 from requorum.hosts.system import net
 from requorum.inventory.inventory import neighbours
 from requorum.operations import (
@@ -26,7 +26,7 @@ from requorum.operations import (
 )
 from requorum.operations import plan as plans
 from requorum.operations import survey as surveys
-from requorum.operations.hosts import Where, World
+from requorum.operations.hosts import ClusterAccess, HostSelection
 from requorum.operations.operator import Operator
 from requorum.procedures import gates, shutdown
 from requorum.procedures import startup as procedure
@@ -83,14 +83,14 @@ class _Found:
 
 
 def start_up(
-    at: Where,
+    at: HostSelection,
     operator: Operator,
     wanted: Power,
     *,
     wake: str = "",
     powered_off: Sequence[str] = (),
     take_over: bool = False,
-    opened: Sequence[World] = (),
+    opened: Sequence[ClusterAccess] = (),
 ) -> Iterator[Startup]:
     """Judge each cluster that is named, then bring them back, the main one last; yields what came of each.
 
@@ -105,12 +105,12 @@ def start_up(
 
 
 def _start_each(
-    at: Where,
+    at: HostSelection,
     operator: Operator,
     wanted: Power,
     wake: str,
     powered_off: Sequence[str],
-    opened: Sequence[World],
+    opened: Sequence[ClusterAccess],
     *,
     take_over: bool,
 ) -> Iterator[Startup]:
@@ -137,7 +137,7 @@ def _start_each(
 
 
 def switch_on_after(
-    run: str, at: Where, operator: Operator, *, take_over: bool = False, without: Sequence[str] = ()
+    run: str, at: HostSelection, operator: Operator, *, take_over: bool = False, without: Sequence[str] = ()
 ) -> Startup:
     """Take a shutdown back, or go on with a startup: a new startup on the hosts of that run that answer."""
     operator.gate_presence()
@@ -147,7 +147,9 @@ def switch_on_after(
         if journal.state == journals.ROLLED_BACK or (journal.state and plan.kind == "startup"):
             raise UsageError(f"run {run} is {journal.state}", hint=hints.hint(journal))
         inventory = after_recovery.inherit(run_hosts.inventory_of(plan), plan, at)
-        world = World(inventory=inventory, connections=journal.connections, programs=hosts.programs_of_plan(plan, at))
+        world = ClusterAccess(
+            inventory=inventory, connections=journal.connections, programs=hosts.programs_of_plan(plan, at)
+        )
         wanted = plan.power if plan.kind == "startup" else Power(kubeconfig=plan.power.kubeconfig)
         off = (*journal.absent, *plan.powered_off)
         if plan.kind == "shutdown":
@@ -173,12 +175,12 @@ def _gate_later(plan: Plan, survey: Survey) -> None:
 
 
 def _judge(
-    world: World, wanted: Power, off: Sequence[str], tell: Callable[[str], object], *, take_over: bool
+    world: ClusterAccess, wanted: Power, off: Sequence[str], tell: Callable[[str], object], *, take_over: bool
 ) -> _Found:
     """Changes nothing; raises Refused, Locked or Unreachable where nothing may be started."""
     names = _answering(world, off)
     with ThreadPoolExecutor(max_workers=1) as pool:
-        asking = pool.submit(at_once, lambda name: machine.time_service(world.connections[name]), names)
+        asking = pool.submit(parallel_map, lambda name: machine.time_service(world.connections[name]), names)
         survey = shutdown_record.vouched(_surveyed(world, off, tell))
     services = dict(zip(names, asking.result(), strict=True))
     named = plans.with_members(world, survey, off)
@@ -196,7 +198,7 @@ def _judge(
 
 
 def _start(
-    world: World,
+    world: ClusterAccess,
     found: _Found,
     operator: Operator,
     wanted: Power,
@@ -270,7 +272,7 @@ def _start(
     return _report(journal, (*found.notes, *[KEPT_BACK] * wanted.etcd_only))
 
 
-def _after(recovery: Recovery, world: World, operator: Operator, wanted: Power, off: Sequence[str]) -> Startup:
+def _after(recovery: Recovery, world: ClusterAccess, operator: Operator, wanted: Power, off: Sequence[str]) -> Startup:
     """What only a startup does, once a start as is has run with all the precautions of a recovery."""
     agreed = replace(operator, yes=True, confirm=recovery.cluster, show=lambda _: None)
     try:
@@ -285,7 +287,7 @@ def _after(recovery: Recovery, world: World, operator: Operator, wanted: Power, 
         ) from err
 
 
-def _answering(world: World, off: Sequence[str]) -> list[str]:
+def _answering(world: ClusterAccess, off: Sequence[str]) -> list[str]:
     """Return the hosts that answer. Raise Unreachable before any disk is read if one is silent that cannot be among ``off``."""
 
     def error_of(name: str) -> Unreachable | None:
@@ -297,7 +299,9 @@ def _answering(world: World, off: Sequence[str]) -> list[str]:
 
     every = [host.name for host in world.inventory.hosts]
     names = [name for name in every if name not in off]
-    errors = {name: error for name, error in zip(names, at_once(error_of, names), strict=True) if error is not None}
+    errors = {
+        name: error for name, error in zip(names, parallel_map(error_of, names), strict=True) if error is not None
+    }
     reasons = {name: error.message for name, error in errors.items()}
     if errors and len(errors) == len(names):
         hint = errors[names[0]].hint
@@ -317,7 +321,7 @@ def _unreachable(reasons: Mapping[str, str], off: Sequence[str]) -> Unreachable:
     )
 
 
-def _surveyed(world: World, off: Sequence[str], tell: Callable[[str], object]) -> Survey:
+def _surveyed(world: ClusterAccess, off: Sequence[str], tell: Callable[[str], object]) -> Survey:
     """Every disk in full; members that are starting by themselves are given some time first."""
     deadline = time.monotonic() + COMING_SECONDS
     survey = surveys.survey_hosts(world, (), off, in_full=True)
@@ -351,7 +355,7 @@ def _clocks(
     return wrong, [f"no time service has synchronised the clock of {', '.join(adrift)} yet"] if adrift else []
 
 
-def _gate_obstacles(world: World, survey: Survey, names: Sequence[str]) -> None:
+def _gate_obstacles(world: ClusterAccess, survey: Survey, names: Sequence[str]) -> None:
     if found := [*procedure.obstacles(survey, names), *_lost_addresses(world, survey, names)]:
         raise Refused(
             "; ".join(found),
@@ -361,7 +365,7 @@ def _gate_obstacles(world: World, survey: Survey, names: Sequence[str]) -> None:
         )
 
 
-def _lost_addresses(world: World, survey: Survey, names: Sequence[str]) -> Iterator[str]:
+def _lost_addresses(world: ClusterAccess, survey: Survey, names: Sequence[str]) -> Iterator[str]:
     for member in survey.members:
         by = member.deployment
         if member.name not in names or isinstance(by, Unknown) or member.known_config is None:

@@ -11,11 +11,11 @@ from requorum.deployments.run_names import held_by
 from requorum.deployments.values import BY_HAND
 from requorum.errors import RequorumError, UsageError
 from requorum.evidence.model import HostEvidence, Unknown
-from requorum.hosts.parallel import at_once
+from requorum.hosts.parallel import parallel_map
 from requorum.hosts.system import cleanup
 from requorum.operations import survey as surveys
 from requorum.operations.blockers import Blockers, age
-from requorum.operations.hosts import World
+from requorum.operations.hosts import ClusterAccess
 from requorum.reports.runs import PartLeft
 from requorum.reports.status import Item, ItemKind, Status
 from requorum.run.history import run_order
@@ -44,14 +44,14 @@ class _Found:
     faults: list[str] = field(default_factory=list)
 
 
-def status(world: World, *, powered_off: Sequence[str] = (), options: Sequence[str] = ()) -> Status:
+def status(world: ClusterAccess, *, powered_off: Sequence[str] = (), options: Sequence[str] = ()) -> Status:
     """Read the hosts. ``options`` name them in the commands. Only hooks are read from this machine's state directory.
 
     Raises Unreachable if no host answers.
     """
     judged = surveys.judged(surveys.survey_hosts(world, (), powered_off, in_full=False))
     blockers = Blockers(world, judged, options)
-    found = at_once(lambda host: _read(blockers, host), judged.survey.hosts)
+    found = parallel_map(lambda host: _read(blockers, host), judged.survey.hosts)
     blockers.note_neighbours({run for on_host in found for run in on_host.pins})
     items = blockers.items()
     items += _hooks(blockers, {run for on_host in found for run in on_host.entries})

@@ -11,7 +11,7 @@ from requorum.evidence import codec
 from requorum.evidence.model import OffHost, Survey
 from requorum.hosts.ssh import client
 from requorum.operations import hosts
-from requorum.operations.hosts import World
+from requorum.operations.hosts import ClusterAccess
 from requorum.procedures import names
 from requorum.reports.survey import SurveyAndVerdict
 from requorum.survey import gather
@@ -45,7 +45,7 @@ def survey_dirs(
 
 
 def survey_hosts(
-    world: World, snapshots: Sequence[str] = (), powered_off: Sequence[str] = (), *, in_full: bool
+    world: ClusterAccess, snapshots: Sequence[str] = (), powered_off: Sequence[str] = (), *, in_full: bool
 ) -> Survey:
     """Survey the hosts of an inventory; raises Unreachable when not one of them answers."""
     named = hosts.absolute_snapshots(snapshots, world.connections.names())
@@ -61,7 +61,7 @@ def survey_hosts(
     return without_powered_off(world, survey, powered_off)
 
 
-def without_powered_off(world: World, survey: Survey, powered_off: Sequence[str]) -> Survey:
+def without_powered_off(world: ClusterAccess, survey: Survey, powered_off: Sequence[str]) -> Survey:
     """Record in a survey which hosts are powered off; raises UsageError for an ambiguous name.
 
     An unknown name is ignored, so that a monitoring command keeps working after its host was removed. Planning rejects it.
@@ -76,7 +76,7 @@ def without_powered_off(world: World, survey: Survey, powered_off: Sequence[str]
     return _without_hosts(world, survey, [*powered_off, *silent])
 
 
-def nodes_named(world: World, survey: Survey, powered_off: Sequence[str]) -> dict[str, names.Node]:
+def nodes_named(world: ClusterAccess, survey: Survey, powered_off: Sequence[str]) -> dict[str, names.Node]:
     """Resolve the arguments of ``--powered-off``. Hosts that are never surveyed, such as workers, are no nodes."""
     known = names.of_survey(survey)
     others = {host.name for host in (*world.inventory.hosts, *world.inventory.workers) if not known.knows(host.name)}
@@ -85,7 +85,7 @@ def nodes_named(world: World, survey: Survey, powered_off: Sequence[str]) -> dic
     return {name: known.find(name, "--powered-off") for name in powered_off if name not in others}
 
 
-def _without_hosts(world: World, survey: Survey, off: Sequence[str]) -> Survey:
+def _without_hosts(world: ClusterAccess, survey: Survey, off: Sequence[str]) -> Survey:
     return replace(
         survey,
         members=tuple(member for member in survey.members if member.host not in off),

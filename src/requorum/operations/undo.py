@@ -10,7 +10,7 @@ from dataclasses import replace
 from requorum import shellwords
 from requorum.errors import NoSource, Refused, RequorumError, UsageError
 from requorum.operations import recover, run_hosts
-from requorum.operations.hosts import Where
+from requorum.operations.hosts import HostSelection
 from requorum.operations.operator import Operator
 from requorum.reasons import Reason, add_warnings
 from requorum.reports.runs import Recovery
@@ -26,7 +26,7 @@ UNCHANGED = "nothing was changed"
 
 
 def undo_rollback(
-    run: str, at: Where, operator: Operator, *, powered_off: Sequence[str] = (), again: Sequence[str] = ()
+    run: str, at: HostSelection, operator: Operator, *, powered_off: Sequence[str] = (), again: Sequence[str] = ()
 ) -> Recovery:
     """Recover from what the rollback of ``run`` set aside. The report warns if that may not include every write.
 
@@ -117,7 +117,7 @@ def _gate_cluster(context: Context, best: Holding, again: Sequence[str]) -> None
         )
 
 
-def _snapshot(context: Context, best: Holding, at: Where) -> Location:
+def _snapshot(context: Context, best: Holding, at: HostSelection) -> Location:
     """Return a snapshot of the data. It is the db itself if there are no entries to replay."""
     assert best.db is not None
     member, tail = best.member, best.tail

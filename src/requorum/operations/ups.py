@@ -7,11 +7,11 @@ from pathlib import Path
 from requorum.deployments import envfile
 from requorum.errors import RequorumError
 from requorum.hosts import launchers
-from requorum.hosts.connection import Connection, Here
-from requorum.hosts.parallel import at_once
+from requorum.hosts.connection import Connection, LocalConnection
+from requorum.hosts.parallel import parallel_map
 from requorum.hosts.system import commands, files, systemd
 from requorum.inventory.inventory import neighbours
-from requorum.operations.hosts import World
+from requorum.operations.hosts import ClusterAccess
 from requorum.reports.survey import SurveyAndVerdict
 from requorum.verdict.model import Finding, Level
 
@@ -23,14 +23,14 @@ _HOOK = Path("/usr/share/requorum/ups/requorum-ups")
 _ENFORCE = Path("/sys/fs/selinux/enforce")
 
 
-def findings(world: World, judged: SurveyAndVerdict) -> list[Finding]:
+def findings(world: ClusterAccess, judged: SurveyAndVerdict) -> list[Finding]:
     """Check this machine and every reachable host."""
     if not judged.verdict.cluster_id:
         return []
     others = [inventory.cluster for inventory in neighbours(world.inventory).values()]
     reachable = [world.connections[host.name] for host in judged.survey.hosts if not host.unreachable]
-    hosts = [Here("this machine"), *(host for host in reachable if not host.local)]
-    results = at_once(lambda host: list(_check(host, judged.verdict.cluster, others)), hosts)
+    hosts = [LocalConnection("this machine"), *(host for host in reachable if not host.local)]
+    results = parallel_map(lambda host: list(_check(host, judged.verdict.cluster, others)), hosts)
     return [finding for result in results for finding in result]
 
 

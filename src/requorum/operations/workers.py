@@ -10,12 +10,14 @@ from requorum.hosts.connection import Connection
 from requorum.hosts.ssh import known_hosts
 from requorum.hosts.ssh.address import Address
 from requorum.hosts.sweep import sweep
-from requorum.operations.hosts import WAIT_STEP, Where
+from requorum.operations.hosts import WAIT_STEP, HostSelection
 
 R = TypeVar("R")
 
 
-def ask(addresses: Mapping[str, Address], job: Callable[[Connection], R], at: Where) -> dict[str, R | Exception]:
+def ask(
+    addresses: Mapping[str, Address], job: Callable[[Connection], R], at: HostSelection
+) -> dict[str, R | Exception]:
     """Return the result or error of a read-only job on each host. Asks about new host keys, and honors ``at.wait``."""
     if at.accept is not None:
         known_hosts.record(addresses, at.accept)

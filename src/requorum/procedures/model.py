@@ -4,7 +4,7 @@ from collections.abc import Collection
 from dataclasses import dataclass
 from typing import Literal
 
-from requorum.evidence.model import HERE, Address, Binaries, ControlPod, Deployment, MemberConfig, Place, Service
+from requorum.evidence.model import HERE, Address, Binaries, ControlPod, Deployment, DiskLayout, MemberConfig, Service
 from requorum.evidence.shutdown_record import PowerOff
 from requorum.reasons import Reason
 from requorum.verdict.model import Finding, RolledBackWrites, Source
@@ -121,7 +121,7 @@ class PlanMember:
     why: str
     config: MemberConfig
     deployment: Deployment
-    place: Place
+    place: DiskLayout
     was_running: bool
     tools: Binaries
     bring_tools: bool = False

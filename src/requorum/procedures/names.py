@@ -14,7 +14,7 @@ from requorum.errors import UsageError
 from requorum.evidence.model import MemberEvidence, Peer, Survey
 from requorum.procedures.model import Plan, PlanMember
 from requorum.verdict.cluster.identity import member_id
-from requorum.verdict.cluster.view import electorates
+from requorum.verdict.cluster.view import cluster_views
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -139,7 +139,7 @@ def of_survey(survey: Survey) -> Names:
     nodes = _hosts(survey)
     read = [member for member in survey.members if member.known_config]
     unread = _unread_hosts(survey, read)
-    histories = electorates(survey)
+    histories = cluster_views(survey)
     unsurveyed = {voter for history in histories for voter in history.unsurveyed}
     records = peers_of(survey.members)
     ids = {

@@ -1,6 +1,6 @@
 """Which members join anew, in the run that starts the others as they are. Pure."""
 
-from requorum.evidence.model import Place, Survey, Unknown
+from requorum.evidence.model import DiskLayout, Survey, Unknown
 from requorum.verdict.cluster.identity import recorded
 from requorum.verdict.model import StartAsIs
 
@@ -21,5 +21,5 @@ def ids(survey: Survey, start: StartAsIs) -> dict[str, int]:
     return {name: number for name, number in found.items() if number}
 
 
-def _can_begin_empty(place: Place | Unknown) -> bool:
-    return isinstance(place, Place) and not place.obstacle and not place.wal_fixed
+def _can_begin_empty(place: DiskLayout | Unknown) -> bool:
+    return isinstance(place, DiskLayout) and not place.obstacle and not place.wal_fixed

@@ -12,7 +12,7 @@ from requorum.errors import Refused, RequorumError, Unreachable
 from requorum.etcdfiles.faults import EtcdFileError
 from requorum.etcdfiles.mvcc import users
 from requorum.evidence.model import Survey
-from requorum.hosts.connection import Connection, Connections, Here
+from requorum.hosts.connection import Connection, Connections, LocalConnection
 from requorum.hosts.credentials import Credentials
 from requorum.hosts.system import commands, files, net
 from requorum.procedures.authentication import UserStore, user_store
@@ -81,7 +81,7 @@ def check_on_disk(survey: Survey, connections: Connections, source: Source | Non
     if not store.enabled or not members:
         return None
     host, config = connections[members[0][0]], members[0][1]
-    holder = connections[store.host] if store.host else Here()
+    holder = connections[store.host] if store.host else LocalConnection()
     if config.cert and not _check(Credentials(cert=config.cert), host, config, holder, store):
         return None
     if host.credentials is None:

@@ -4,7 +4,7 @@ import base64
 from functools import partial
 from typing import Any
 
-from requorum.hosts.parallel import at_once
+from requorum.hosts.parallel import parallel_map
 from requorum.hosts.system import commands
 from requorum.kubernetes.aftercare import MASTERS, REGISTRY, WEBHOOKS, master_note, webhook_notes
 from requorum.proof.prove import Asked
@@ -14,7 +14,7 @@ from requorum.survey.member.endpoint import Denied
 def look(member: Asked) -> tuple[str, ...]:
     """What is worth knowing before pods come back; nothing where etcd holds no Kubernetes."""
     try:
-        masters, *hooks = at_once(partial(_get, member), [MASTERS, *(f"{REGISTRY}{kind}/" for kind in WEBHOOKS)])
+        masters, *hooks = parallel_map(partial(_get, member), [MASTERS, *(f"{REGISTRY}{kind}/" for kind in WEBHOOKS)])
         leases = _leases(member) if masters else set()
     except (commands.ProgramError, Denied, KeyError, TypeError, ValueError) as err:
         return (f"not checked for Kubernetes webhooks and stale API server leases: {err}",)

@@ -5,7 +5,7 @@ from dataclasses import dataclass, replace
 from typing import Literal
 
 from requorum.etcd import versions
-from requorum.evidence.model import Binaries, MemberConfig, MemberEvidence, Place, Survey, Unknown
+from requorum.evidence.model import Binaries, DiskLayout, MemberConfig, MemberEvidence, Survey, Unknown
 from requorum.inventory.inventory import Accepted
 from requorum.procedures import shutdown
 from requorum.proof import advice, health, renewal
@@ -184,7 +184,7 @@ def _member(member: MemberEvidence, survey: Survey) -> list[Finding]:
                 "quota",
                 f"its db is {counted >> 20} MiB of a quota of {config.quota >> 20} MiB: requorum maintain",
             )
-        if isinstance(place, Place) and place.free < COPIES * db:
+        if isinstance(place, DiskLayout) and place.free < COPIES * db:
             say(
                 "no-space",
                 "room",

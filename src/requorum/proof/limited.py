@@ -5,7 +5,7 @@ from collections.abc import Sequence
 
 from requorum.errors import RequorumError
 from requorum.evidence.model import DbEvidence, LiveEvidence, Unknown
-from requorum.hosts.parallel import at_once
+from requorum.hosts.parallel import parallel_map
 from requorum.proof import prove, same_cluster
 from requorum.proof.prove import Proof, Row
 from requorum.reasons import Reason, add_warnings
@@ -47,7 +47,7 @@ def _caught_up(members: Sequence[Endpoint], least_revision: int) -> list[_State]
     deadline, wanted = time.monotonic() + prove.SETTLE_SECONDS, 0
     while True:
         try:
-            states = at_once(_state, members)
+            states = parallel_map(_state, members)
             wanted = wanted or max(least_revision, *(live.revision for live, _ in states))
             for member, (live, _) in zip(members, states, strict=True):
                 if live.revision < wanted:

@@ -17,7 +17,7 @@ from requorum.deployments.config import MemberConfig
 from requorum.errors import RequorumError
 from requorum.etcd import output
 from requorum.evidence.model import Peer, Unknown
-from requorum.hosts.parallel import at_once
+from requorum.hosts.parallel import parallel_map
 from requorum.hosts.system import commands, net
 from requorum.hosts.timeouts import seconds_for
 from requorum.proof import alarms, same_cluster
@@ -96,7 +96,7 @@ def prove(
 
     ``quiet``: nobody writes meanwhile, so all come to one revision. Else they are compared at one that all have reached.
     """
-    at_once(lambda asked: wait_healthy(asked, dead), members)
+    parallel_map(lambda asked: wait_healthy(asked, dead), members)
     return compare(members, least_revision, quiet=quiet, later=later)
 
 
@@ -116,7 +116,7 @@ def compare(
     every, members = members, without_closed_learners(members)
     skipped = [member.name for member in every if member not in members]
     statuses = _settled(members, quiet=quiet)
-    lists = at_once(lambda pair: _listed(*pair), zip(members, statuses, strict=True))
+    lists = parallel_map(lambda pair: _listed(*pair), zip(members, statuses, strict=True))
     same_cluster.one_cluster(members, statuses, lists)
     later = [*later, *(peer.id for listed in lists for peer in listed or () if peer.name in skipped)]
     behind: tuple[Reason, ...] = ()
@@ -151,7 +151,9 @@ def compare(
 
 def without_closed_learners(members: Sequence[Asked]) -> list[Asked]:
     """Leave out the learners whose status needs a password login, which no learner serves."""
-    return [member for member, closed in zip(members, at_once(_is_closed_learner, members), strict=True) if not closed]
+    return [
+        member for member, closed in zip(members, parallel_map(_is_closed_learner, members), strict=True) if not closed
+    ]
 
 
 def _is_closed_learner(member: Asked) -> bool:
@@ -165,7 +167,7 @@ def _is_closed_learner(member: Asked) -> bool:
 
 def unequal(members: Sequence[Asked], why: str) -> Proof:
     """What is left to say of members that serve different data, where nothing can be taken back."""
-    statuses = at_once(_status, members)
+    statuses = parallel_map(_status, members)
     rows = tuple(_row(member, status) for member, status in zip(members, statuses, strict=True))
     cluster_id = f"{int(statuses[0]['header']['cluster_id']):x}"
     return add_warnings(
@@ -266,7 +268,7 @@ def _settled(members: Sequence[Asked], *, quiet: bool) -> list[dict[str, Any]]:
     """The status of every member once all have applied as much as the first one had."""
     deadline = time.monotonic() + SETTLE_SECONDS
     while True:
-        statuses = at_once(_status, members)
+        statuses = parallel_map(_status, members)
         same_cluster.different(members, statuses)
         revisions = {int(status["header"]["revision"]) for status in statuses}
         led = {int(status.get("leader", 0)) for status in statuses}
@@ -359,7 +361,7 @@ def _come_to_one(
                 for member, status in low
             )
         time.sleep(0.3)
-        statuses = at_once(_status, members)
+        statuses = parallel_map(_status, members)
 
 
 def _equal_hash(members: Sequence[Asked], revision: int, size: int, *, as_newest: bool) -> tuple[str, int]:
@@ -368,7 +370,7 @@ def _equal_hash(members: Sequence[Asked], revision: int, size: int, *, as_newest
     deadline = time.monotonic() + SETTLE_SECONDS
     while True:
         try:
-            answers = at_once(partial(hash_at, revision=revision, size=size, as_newest=as_newest), members)
+            answers = parallel_map(partial(hash_at, revision=revision, size=size, as_newest=as_newest), members)
         except RequorumError as err:
             if as_newest or output.COMPACTED not in err.message:
                 raise

@@ -36,9 +36,9 @@ from requorum.evidence.model import (
     Survey,
     Unknown,
 )
-from requorum.hosts.connection import Connection, Connections, Here
+from requorum.hosts.connection import Connection, Connections, LocalConnection
 from requorum.hosts.location import location
-from requorum.hosts.parallel import at_once
+from requorum.hosts.parallel import parallel_map
 from requorum.hosts.system import net, systemd
 from requorum.inventory.inventory import Host, Inventory
 from requorum.shellwords import quote
@@ -148,7 +148,7 @@ def survey_dirs(
     reading = [
         partial(
             read_dir,
-            Here(),
+            LocalConnection(),
             str(path),
             names[number],
             wal_dir=str(apart[number] or ""),
@@ -161,9 +161,9 @@ def survey_dirs(
     members, _, read = _all_at_once(
         reading, [], [partial(read_snapshot, str(path), None, in_full=in_full) for path in saved]
     )
-    around = leftovers.snapshots(members, read, lambda _: Here(), lambda _: "", in_full=in_full)
+    around = leftovers.snapshots(members, read, lambda _: LocalConnection(), lambda _: "", in_full=in_full)
     read += (_all_at_once([], [], around))[2]
-    together = _together(members, read, lambda _: Here(), None, in_full=in_full)
+    together = _together(members, read, lambda _: LocalConnection(), None, in_full=in_full)
     return _survey("", together, read, in_full=in_full, binaries=binaries)
 
 
@@ -191,7 +191,7 @@ def _together(
     alive = any(member.status for member in members)
 
     def host_of(snapshot: SnapshotEvidence) -> Connection:
-        return connections[snapshot.host] if snapshot.host and connections is not None else Here()
+        return connections[snapshot.host] if snapshot.host and connections is not None else LocalConnection()
 
     def tell() -> _Together:
         told = restores.told(members, connection_of)
@@ -225,7 +225,7 @@ def _all_at_once(
     snapshots: "Sequence[partial[SnapshotEvidence]]",
 ) -> tuple[list[MemberEvidence], list[HostEvidence], list[SnapshotEvidence]]:
     jobs: list[Callable[[], Any]] = [*members, *hosts, *snapshots]
-    results = iter(at_once(lambda job: job(), jobs, limit=MAX_PARALLEL_READS))
+    results = iter(parallel_map(lambda job: job(), jobs, limit=MAX_PARALLEL_READS))
     return [next(results) for _ in members], [next(results) for _ in hosts], [next(results) for _ in snapshots]
 
 

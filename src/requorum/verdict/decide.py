@@ -10,10 +10,10 @@ from requorum.evidence.model import (
 )
 from requorum.verdict import model
 from requorum.verdict.checks import leftovers
-from requorum.verdict.checks.live_cluster import Living, in_its_place, living, startable
+from requorum.verdict.checks.live_cluster import LiveState, in_its_place, living, startable
 from requorum.verdict.checks.members import member_findings, not_seen
 from requorum.verdict.checks.refusals import refusals
-from requorum.verdict.cluster.view import Electorate, electorates
+from requorum.verdict.cluster.view import ClusterView, cluster_views
 from requorum.verdict.codes import NoStartCode, Reason, text_of
 from requorum.verdict.explain import rolled_back
 from requorum.verdict.explain.text import (
@@ -28,7 +28,7 @@ from requorum.verdict.explain.text import (
 from requorum.verdict.loss.cross_check import audit_source, audit_start, missed
 from requorum.verdict.loss.quorum_proof import basis
 from requorum.verdict.loss.torn_tail import taken_off
-from requorum.verdict.model import Basis, Finding, Source, StartAsIs, Verdict
+from requorum.verdict.model import Finding, QuorumProof, Source, StartAsIs, Verdict
 from requorum.verdict.recovery.start_as_is import start_as_is
 from requorum.verdict.rules import Clusters, Facts, Histories, Read, Rule, rule_for
 from requorum.verdict.timeline_choice import (
@@ -55,7 +55,7 @@ class _Observed:
     """The facts for the rule table. Each one that can make a verdict undecided comes with its explanation."""
 
     clusters: Reason[Clusters] | None
-    alive: Living
+    alive: LiveState
     tie: str
     histories: Reason[Histories]
     start: StartAsIs | None
@@ -82,11 +82,11 @@ class _Observed:
 
 def decide(survey: Survey) -> Verdict:
     """The verdict on a survey, by the table of rules. Pure: the same survey gives the same verdict."""
-    clusters = electorates(survey)
+    clusters = cluster_views(survey)
     torn: tuple[Finding, ...] = ()
     if len(clusters) == 1:
         survey, torn = taken_off(survey, clusters[0])
-        clusters = electorates(survey) if torn else clusters
+        clusters = cluster_views(survey) if torn else clusters
     cases = [case_of(survey, electorate) for electorate in clusters]
     case, choice = chosen(survey, cases)
     cluster = case.cluster
@@ -196,7 +196,7 @@ def _with_strays(sources: tuple[Source, ...], strays: Sequence[Source]) -> tuple
     return (*sources, *(source for source in strays if source.member not in listed))
 
 
-def _as_audited(survey: Survey, cluster: Electorate, cases: Sequence[Case], seen: _Observed) -> tuple[Source, ...]:
+def _as_audited(survey: Survey, cluster: ClusterView, cases: Sequence[Case], seen: _Observed) -> tuple[Source, ...]:
     """Return the sources marked as unproven, with the writes that only the second loss computation found."""
     more = missed(survey, seen.sources[0], cluster.cluster_id) if seen.sources else 0
     out = []
@@ -223,7 +223,7 @@ def _unread(survey: Survey) -> Reason[Read] | None:
 
 
 def _told(
-    rule: Rule, seen: _Observed, survey: Survey, cluster: Electorate, found: Basis | None, exception: str
+    rule: Rule, seen: _Observed, survey: Survey, cluster: ClusterView, found: QuorumProof | None, exception: str
 ) -> tuple[str, tuple[str, ...]]:
     """Return the summary and the proof for the row that decided. ``exception`` is appended to a statement of loss."""
     if rule.letter == "H":

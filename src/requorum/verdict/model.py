@@ -3,7 +3,7 @@
 from dataclasses import dataclass, replace
 from typing import Final, Literal
 
-from requorum.evidence.model import Comparison, Piece, Run
+from requorum.evidence.model import Comparison, IndexRange, WalSlice
 from requorum.verdict.codes import (
     Doubt,
     DoubtCode,
@@ -123,12 +123,12 @@ class Source:
     loss: Loss
     bump: int
     alarms: tuple[str, ...]
-    pieces: tuple[Piece, ...] = ()
+    pieces: tuple[WalSlice, ...] = ()
     last_resort: bool = False
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Witness:
+class WalSummary:
     """One member's log as a witness: read to (term, index), ``to_end`` unless its end is damaged or missing, and which
     entries of it cannot be read. It holds the same as the log that is followed up to entry ``agrees_to`` (0: nothing shows
     that). ``excluded`` says why it does not count in the proof, and ``excluded_code`` is the code of that reason."""
@@ -138,14 +138,14 @@ class Witness:
     term: int
     index: int
     to_end: bool
-    unreadable: tuple[Run, ...]
+    unreadable: tuple[IndexRange, ...]
     agrees_to: int
     excluded: str = ""
     excluded_code: ExcludedCode = ""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Basis:
+class QuorumProof:
     """Why the log of ``follows``, the highest, holds every acknowledged write: or why that is not proven (``unproven``).
 
     An acknowledged write is in the logs of a majority of voters, so in one of any ``needed`` logs that were read to their
@@ -161,7 +161,7 @@ class Basis:
     voters: int
     needed: int
     read: int
-    witnesses: tuple[Witness, ...]
+    witnesses: tuple[WalSummary, ...]
     unproven: str
     assumption: str
     committed: int
@@ -232,7 +232,7 @@ class Verdict:
     sources: tuple[Source, ...]
     unsurveyed: tuple[str, ...]
     refusal: str = ""
-    basis: Basis | None = None
+    basis: QuorumProof | None = None
     differences: tuple[Comparison, ...] = ()
     tie: str = ""
     rule: str = ""

@@ -8,9 +8,9 @@ from requorum.evidence.model import (
     Survey,
 )
 from requorum.verdict.checks import leftovers
-from requorum.verdict.cluster.view import Electorate
+from requorum.verdict.cluster.view import ClusterView
 from requorum.verdict.codes import Doubt, Reason
-from requorum.verdict.loss.baseline import Newest, newest_of
+from requorum.verdict.loss.baseline import LossBaseline, newest_of
 from requorum.verdict.loss.incarnations import of_another_life
 from requorum.verdict.loss.proof_gaps import supported
 from requorum.verdict.model import Finding, Loss, Source
@@ -26,8 +26,8 @@ _YOU_CHOOSE = "only you can tell which to keep"
 class Case:
     """The cluster along one of the histories that its logs tell, and what can be made of it."""
 
-    cluster: Electorate
-    newest: Newest
+    cluster: ClusterView
+    newest: LossBaseline
     sources: tuple[Source, ...]
     findings: tuple[Finding, ...]
 
@@ -42,7 +42,7 @@ class Case:
         return not any(aside.writes for aside in self.newest.aside)
 
 
-def case_of(survey: Survey, cluster: Electorate) -> Case:
+def case_of(survey: Survey, cluster: ClusterView) -> Case:
     together = counting(survey, cluster)
     newest = newest_of(survey, cluster, together)
     sources, findings = ranked(survey, cluster, together, newest)
@@ -87,7 +87,7 @@ def open_question(survey: Survey, case: Case, cases: Sequence[Case], *, can_star
     """Return the first reason, other than diverging WALs, why the operator must choose the data to keep."""
     if snapshot := _another_life(survey, case):
         return Reason("snapshot", f"{snapshot}: {_YOU_CHOOSE}")
-    for name, why in case.cluster.claims.alone.items():
+    for name, why in case.cluster.db_checks.alone.items():
         return Reason("restored alone", f"{name}: {why}: {_YOU_CHOOSE}")
     if names := case.cluster.alone or _two_lives(survey, case):
         text = (
@@ -149,7 +149,7 @@ def _altered_ahead(case: Case) -> str:
     that can be rebuilt without it: one wrong value against many lost ones."""
     best = next((source for source in case.sources if source.loss.known), None)
     for source in case.sources:
-        why = case.cluster.claims.altered.get(source.member, "") if source.db and source.last_resort else ""
+        why = case.cluster.db_checks.altered.get(source.member, "") if source.db and source.last_resort else ""
         if why and best is not None and best.loss.at_most > 0 and source.revision > best.revision:
             return (
                 f"{source.member}'s db: {why}, and leads to revision {source.revision}; what can be rebuilt without it ends at "

@@ -15,7 +15,7 @@ from requorum.etcdfiles.faults import EtcdFileError
 from requorum.etcdfiles.mvcc import dbfile
 from requorum.etcdfiles.mvcc.digests import Digests, marks_for
 from requorum.hosts.connection import Connection
-from requorum.hosts.parallel import at_once
+from requorum.hosts.parallel import parallel_map
 from requorum.hosts.system import commands
 from requorum.workbench import build
 
@@ -58,8 +58,8 @@ def read_ahead(members: Sequence[Db], revision: int) -> Ahead | None:
     key = secrets.token_hex(32)
     try:
         able = [db for db in members if db.host.has_python]
-        marks, stamped = _marks(able, revision), at_once(_stamped, able)
-        read = zip(stamped, at_once(_reader(key, marks), able), strict=True)
+        marks, stamped = _marks(able, revision), parallel_map(_stamped, able)
+        read = zip(stamped, parallel_map(_reader(key, marks), able), strict=True)
     except (RequorumError, OSError):
         return None
     return Ahead(key=key, marks=marks, read={db: digests for db, digests in read if isinstance(digests, Digests)})
@@ -84,7 +84,7 @@ def audit(built: Db, members: Sequence[Db], inside: Sequence[Db] = (), ahead: Ah
     if ahead is None or ahead.marks != marks:
         ahead = Ahead(key=secrets.token_hex(32), marks=marks, read={})
     known, read = ahead.read, _reader(ahead.key, marks)
-    whole, *theirs = at_once(
+    whole, *theirs = parallel_map(
         lambda db: read(db) if db is built else known.get(_stamped(db)) or read(db), [built, *able]
     )
     if isinstance(whole, str):
@@ -105,7 +105,7 @@ def audit(built: Db, members: Sequence[Db], inside: Sequence[Db] = (), ahead: Ah
 def _marks(dbs: Sequence[Db], *revisions: int) -> tuple[int, ...]:
     """At which revisions some dbs are compared, with each other and with those that end at ``revisions``."""
     try:
-        facts = at_once(lambda db: db.host.call(dbfile.read_facts, db.path), dbs)
+        facts = parallel_map(lambda db: db.host.call(dbfile.read_facts, db.path), dbs)
     except EtcdFileError as err:
         raise RequorumError(f"a db cannot be read any more: {err}") from err
     compacted = [max(fact.compact_revision, 0) for fact in facts]

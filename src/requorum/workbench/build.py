@@ -39,7 +39,7 @@ from requorum.etcdfiles.protowire import WireError
 from requorum.etcdfiles.replay import requests
 from requorum.etcdfiles.wal import waldir, writing
 from requorum.hosts.system import commands, files
-from requorum.hosts.timeouts import seconds_for, within
+from requorum.hosts.timeouts import seconds_for, time_limit
 
 START_SECONDS = 120.0
 STOP_SECONDS = 30.0
@@ -88,7 +88,7 @@ class Built:
     total_keys: int
 
 
-@within(3600.0)
+@time_limit(3600.0)
 def build(recipe: Recipe, target: Path, bench: Path, binaries: Binaries, *, in_full: bool = True) -> Built:
     """Build ``target`` from a recipe in the folder ``bench``, which is made and removed again.
 
@@ -411,7 +411,7 @@ def _sealed(path: Path) -> str:
     return whole.hexdigest()
 
 
-@within(1800.0)
+@time_limit(1800.0)
 def read(path: Path) -> tuple[str, int]:
     """Read a snapshot of the workbench in full; its hash, and the items of all its buckets. Raises RequorumError when
     anything is wrong with it."""
@@ -425,7 +425,7 @@ def read(path: Path) -> tuple[str, int]:
     return f"{verified.hash:x}", verified.total_keys
 
 
-@within(1800.0)
+@time_limit(1800.0)
 def digests(db: str, key: str, marks: tuple[int, ...]) -> Digests:
     """What the records of a db come to at some revisions (:mod:`requorum.etcdfiles.mvcc.digests`); raises RequorumError."""
     try:

@@ -2,7 +2,7 @@
 
 from collections.abc import Iterator, Sequence
 
-from requorum.evidence.model import Piece, Survey
+from requorum.evidence.model import Survey, WalSlice
 from requorum.procedures import ahead
 from requorum.verdict import model
 from requorum.verdict.checks.stopped_disk import IN_FLIGHT
@@ -189,9 +189,9 @@ def _deposed(life: Life) -> set[int]:
 
 
 def _built(life: Life, source: Source) -> list[Entry]:
-    pieces: Sequence[Piece] = source.pieces
+    pieces: Sequence[WalSlice] = source.pieces
     if not pieces and source.to_index > source.from_index:
-        pieces = (Piece(member=source.member, first=source.from_index + 1, last=source.to_index, why=""),)
+        pieces = (WalSlice(member=source.member, first=source.from_index + 1, last=source.to_index, why=""),)
     return made_of(life, source.member if source.db else "", source.from_index, pieces)
 
 

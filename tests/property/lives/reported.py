@@ -3,33 +3,33 @@
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
 
-from requorum.evidence.leftovers import Around, FoundFolder, FoundRun, Unread
+from requorum.evidence.leftovers import FoundFolder, FoundRun, Leftovers, Unread
 from requorum.evidence.merge_plan import Route, routes
 from requorum.evidence.model import (
-    Checked,
     Comparison,
     DbEvidence,
+    DbStatus,
+    DiskLayout,
     Fault,
-    Footing,
     Fork,
+    IndexRange,
     LiveEvidence,
     LogEvidence,
     MemberConfig,
     MemberEvidence,
+    MemberValue,
     MergedLog,
     Peer,
-    Piece,
-    Place,
     ProcessDeployment,
     ProcessEvidence,
-    Run,
+    ReplayResult,
     SnapshotEvidence,
-    Stand,
     Survey,
-    Tail,
-    TermRun,
+    TermRange,
     Unknown,
     VoterSet,
+    WalAlignment,
+    WalSlice,
 )
 from requorum.evidence.timelines import of_one_log
 
@@ -96,7 +96,7 @@ def _surrounded(life: Life, n: int) -> MemberEvidence:
     elif n in life.running and n != life.shared[0]:
         member = replace(member, live=_live(life, n), process=replace(member.process, pids=(100 + n,)))
     run = FoundRun(run="R-1", path="/var/lib/requorum/R-1", cluster="demo", state="stopped or running", holds=("old",))
-    around = Around(
+    around = Leftovers(
         folders=(_folder(life, n),) if n in life.leftovers else (),
         runs=(run,) if life.hidden == "set aside" else (),
         unread=(Unread(path="/var/lib/old", why="denied"),) if life.hidden == "leftovers denied" else (),
@@ -156,8 +156,8 @@ def _with_snapshots(life: Life, snapshots: dict[SnapshotEvidence, Disk]) -> Iter
         for n, disk in _sound_dbs(life).items() if snapshot.db.sound else ():
             count = min(len(its.data), len(disk.data))
             stands = (
-                Stand(member=f"m{n}", value=_hash(disk, count)),
-                Stand(member=snapshot.name, value=_hash(its, count)),
+                MemberValue(member=f"m{n}", value=_hash(disk, count)),
+                MemberValue(member=snapshot.name, value=_hash(its, count)),
             )
             yield Comparison.records(1 + count, stands)
 
@@ -180,9 +180,9 @@ def _untied(life: Life, members: Sequence[MemberEvidence], forks: Sequence[Fork]
         if count > len(dbs[furthest].data):
             continue  # the running member cannot be asked for a revision that it has not reached
         shared = max(size for size in range(count + 1) if disk.data[:size] == dbs[furthest].data[:size])
-        yield Comparison.records(1 + shared, tuple(Stand(member=name, value="the same") for name in names))
+        yield Comparison.records(1 + shared, tuple(MemberValue(member=name, value="the same") for name in names))
         if shared < count:
-            yield Comparison.records(1 + count, tuple(Stand(member=name, value=name) for name in names))
+            yield Comparison.records(1 + count, tuple(MemberValue(member=name, value=name) for name in names))
 
 
 def _readable(disk: Disk) -> dict[int, Entry]:
@@ -248,7 +248,7 @@ def _member(life: Life, n: int) -> MemberEvidence:
         wal_dir=f"/var/lib/m{n}/member/wal",
         config=Unknown(code="skipped", unknown="plain data dirs come without one") if life.bare else _config(life, n),
         deployment=ProcessDeployment(config=f"/etc/m{n}.yaml", log=f"/var/log/m{n}.log"),
-        place=Place(
+        place=DiskLayout(
             data_dir=f"/var/lib/m{n}",
             wal_dir=f"/var/lib/m{n}/member/wal",
             work=f"/var/lib/m{n}.requorum",
@@ -284,24 +284,24 @@ def _db(life: Life, disk: Disk) -> DbEvidence:
     revision = 1 + len(disk.data)
     bad = Fault(path="/d/db", offset=4096, kind="page", detail="a page is damaged")
     held = 0 < disk.at <= len(disk.log)
-    footing: Footing | Unknown = Footing(kind="records", index=disk.at)
+    footing: WalAlignment | Unknown = WalAlignment(kind="records", index=disk.at)
     if disk.restored and disk.at <= disk.begins:
-        footing = Footing(kind="start", index=disk.at)
+        footing = WalAlignment(kind="start", index=disk.at)
         if disk.no_log or len(disk.log) < disk.at:
-            footing = Footing(kind="refuted", index=0, why="its log cannot have made it")
+            footing = WalAlignment(kind="refuted", index=0, why="its log cannot have made it")
     elif disk.put_there:
-        footing = Footing(kind="refuted", index=0, why="so few entries cannot have made so many revisions")
+        footing = WalAlignment(kind="refuted", index=0, why="so few entries cannot have made so many revisions")
     elif disk.no_log or not disk.log:
         logs = [other for other in life.disks.values() if other is not disk and not other.gone and not other.no_log]
         footing = Unknown(unknown="there is no log")
         reach = [other for other in logs if len(other.log) >= disk.at]
         told = [tuple(other.writes(disk.at)) == disk.data for other in reach] or [True]
         if logs and not any(told):
-            footing = Footing(kind="refuted", index=0, why="no log that is left can have made it")
+            footing = WalAlignment(kind="refuted", index=0, why="no log that is left can have made it")
     elif disk.at and not held:
-        footing = Footing(kind="beyond", index=len(disk.log), extra=len(disk.data) - len(disk.writes(disk.at)))
+        footing = WalAlignment(kind="beyond", index=len(disk.log), extra=len(disk.data) - len(disk.writes(disk.at)))
     if disk is life.disks.get(life.altered):
-        footing = Footing(kind="altered", index=disk.at, why="no entry wrote one of its records")
+        footing = WalAlignment(kind="altered", index=disk.at, why="no entry wrote one of its records")
     return DbEvidence(
         path="/d/db",
         modified=f"2026-01-01 0{int(disk.served)}:00:00 UTC",
@@ -320,7 +320,7 @@ def _db(life: Life, disk: Disk) -> DbEvidence:
         alarms=(),
         auth_enabled=False,
         saved_snapshot=False,
-        checked=Checked(hash="a", revision=revision, total_keys=1, live_keys=1, total_size=1, trailer=False, gaps=()),
+        checked=DbStatus(hash="a", revision=revision, total_keys=1, live_keys=1, total_size=1, trailer=False, gaps=()),
         faults=(bad,) if disk.bad_db else (),
         footing=footing,
         of_its_log=bool(disk.skipped),
@@ -362,12 +362,12 @@ def _log(life: Life, n: int) -> LogEvidence:
     if disk.restored and disk.id:  # its .snap says it
         voters = disk.log[disk.begins - 1].voters or ()
         sets = (VoterSet(index=disk.begins, voters=voters, learners=()),)
-    holes = tuple(Run(first=hole, last=hole) for hole in sorted(disk.holes))
+    holes = tuple(IndexRange(first=hole, last=hole) for hole in sorted(disk.holes))
     return LogEvidence(
         wal_dir="/d/wal",
         cluster_id=disk.cluster,
         member_id=_id(life, n),
-        runs=tuple(TermRun(first=first, last=stop, term=term) for first, stop, term in runs),
+        runs=tuple(TermRange(first=first, last=stop, term=term) for first, stop, term in runs),
         last_term=runs[-1][2] if runs else 0,
         last_index=last,
         commit=disk.commit,
@@ -376,7 +376,7 @@ def _log(life: Life, n: int) -> LogEvidence:
         refusals=tuple(text for _, text in reasons),
         refusal_codes=tuple(code for code, _ in reasons),
         voter_sets=sets,
-        possible_writes=tuple(Run(first=index, last=index) for index in whole if disk.log[index - 1].writes),
+        possible_writes=tuple(IndexRange(first=index, last=index) for index in whole if disk.log[index - 1].writes),
         unreadable=holes,
         faults=tuple(
             Fault(path="/d/wal", offset=4096, kind="checksum", detail="wrong", index=hole) for hole in disk.holes
@@ -393,24 +393,24 @@ def _log(life: Life, n: int) -> LogEvidence:
     )
 
 
-def _tail(disk: Disk, db: DbEvidence | Unknown, log: LogEvidence | Unknown) -> Tail | Unknown:
+def _tail(disk: Disk, db: DbEvidence | Unknown, log: LogEvidence | Unknown) -> ReplayResult | Unknown:
     if isinstance(db, Unknown) or isinstance(log, Unknown) or db.faults:
         return Unknown(unknown="nothing to replay")
     start = index = db.applied_index
     for run in log.runs:
         if run.first <= index + 1 <= run.last:
             index = run.last
-    return Tail(
+    return ReplayResult(
         from_index=start,
         to_index=index,
         to_term=disk.log[index - 1].term if 0 < index <= len(disk.log) else disk.term,
         revision=1 + len(disk.data) + sum(entry.writes for entry in disk.log[start:index]),
-        writes=tuple(Run(first=n, last=n) for n in range(start + 1, index + 1) if disk.log[n - 1].writes),
+        writes=tuple(IndexRange(first=n, last=n) for n in range(start + 1, index + 1) if disk.log[n - 1].writes),
         doubts=(),
     )
 
 
-def made_of(life: Life, base: str, from_index: int, pieces: Sequence[Piece]) -> list[Entry]:
+def made_of(life: Life, base: str, from_index: int, pieces: Sequence[WalSlice]) -> list[Entry]:
     """The writes of a db and of pieces of logs behind it."""
     out = [*life.disks[int(base[1:])].data] if base else []
     for piece in pieces:
@@ -422,13 +422,13 @@ def made_of(life: Life, base: str, from_index: int, pieces: Sequence[Piece]) -> 
 def _merged(life: Life, route: Route) -> MergedLog:
     base = route.base.name if route.base else ""
     writes = tuple(
-        Run(first=index, last=index)
+        IndexRange(first=index, last=index)
         for piece in route.pieces
         for index in range(piece.first, piece.last + 1)
         if life.disks[int(piece.member[1:])].log[index - 1].writes
     )
     revision = 1 + len(made_of(life, base, route.from_index, route.pieces))
-    tail = Tail(
+    tail = ReplayResult(
         from_index=route.from_index,
         to_index=route.to_index,
         to_term=route.to_term,
@@ -448,7 +448,7 @@ def _compared(life: Life) -> Iterator[Comparison]:
     restored = {len(life.disks[n].base) for n in dbs if life.disks[n].restored}
     for count in sorted({*restored, *(len(db) for db in dbs.values())}):
         stands = tuple(
-            Stand(member=f"m{n}", value=str(hash(tuple(one[:count]))))
+            MemberValue(member=f"m{n}", value=str(hash(tuple(one[:count]))))
             for n, one in sorted(dbs.items())
             if len(one) >= count
         )
@@ -461,7 +461,7 @@ def _compared(life: Life) -> Iterator[Comparison]:
         at_index = {n: _readable(those[n])[index].number for n in there if index in _readable(those[n])}
         there = [n for n in there if at_index.get(n) == at_index.get(there[0])]  # of one history
         stands = tuple(
-            Stand(
+            MemberValue(
                 member=f"m{n}",
                 value=str(1 + len(those[n].data) + sum(entry.writes for entry in those[n].log[those[n].at : index])),
             )

@@ -13,7 +13,7 @@ from requorum.cli import options
 from requorum.errors import RequorumError, UsageError
 
 if TYPE_CHECKING:
-    from requorum.operations.hosts import Where
+    from requorum.operations.hosts import HostSelection
 
 CODES = {"ok": errors.DONE, "warning": errors.DONE_WITH_WARNINGS, "critical": RequorumError.exit_code}
 NAGIOS = {"ok": 0, "warning": 1, "critical": 2}
@@ -30,7 +30,7 @@ PAGES = ("md", "html")
 @click.option("--textfile", type=click.Path(path_type=Path, dir_okay=False), help="Also write metrics for Prometheus.")
 @options.output(*PAGES)
 def check(
-    where: Where,
+    where: HostSelection,
     powered_off: tuple[str, ...],
     seen_revision: int,
     readiness: bool,
@@ -91,7 +91,7 @@ def _without_bar(text: str) -> str:
     return text.replace("|", "¦")
 
 
-def _ready(where: Where, powered_off: tuple[str, ...], output: str) -> int:
+def _ready(where: HostSelection, powered_off: tuple[str, ...], output: str) -> int:
     from requorum.cli.render import check as render_check
     from requorum.cli.render import common as render
     from requorum.cli.terminal import console as terminal_console

@@ -11,7 +11,7 @@ from requorum import errors
 from requorum.cli import options
 
 if TYPE_CHECKING:
-    from requorum.operations.hosts import Where
+    from requorum.operations.hosts import HostSelection
 
 
 @click.command()
@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     default=None,
     help="The file to write (default: requorum-RUN.tar.gz).",
 )
-def evidence(run: str, where: Where, save: Path | None) -> int:
+def evidence(run: str, where: HostSelection, save: Path | None) -> int:
     """Pack the plan, journal, survey and logs of a run into one file for a post-mortem. It holds no secrets."""
     from requorum.cli.terminal import console
     from requorum.operations import evidence as operation

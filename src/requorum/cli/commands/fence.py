@@ -12,7 +12,7 @@ from requorum.cli import options
 from requorum.errors import RequorumError, UsageError
 
 if TYPE_CHECKING:
-    from requorum.operations.hosts import Where
+    from requorum.operations.hosts import HostSelection
     from requorum.reports.runs import FenceRow
 
 
@@ -26,7 +26,7 @@ if TYPE_CHECKING:
 @cli_confirm.options
 @options.output()
 def fence(
-    where: Where, lift: bool, run: str, powered_off: tuple[str, ...], yes: bool, confirm: str, output: str
+    where: HostSelection, lift: bool, run: str, powered_off: tuple[str, ...], yes: bool, confirm: str, output: str
 ) -> int:
     """Stop etcd and everything that writes to it on every host, and keep it stopped, even after a reboot.
 

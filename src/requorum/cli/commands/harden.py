@@ -11,14 +11,14 @@ from requorum.cli import confirm as cli_confirm
 from requorum.cli import options
 
 if TYPE_CHECKING:
-    from requorum.operations.hosts import Where
+    from requorum.operations.hosts import HostSelection
 
 
 @click.command()
 @options.where
 @click.option("--restart", is_flag=True, help="Change static pods too: kubelet restarts them, one at a time.")
 @cli_confirm.options
-def harden(where: Where, restart: bool, yes: bool, confirm: str) -> int:
+def harden(where: HostSelection, restart: bool, yes: bool, confirm: str) -> int:
     """Set initial-cluster-state to existing on every member of a healthy cluster, one after the other.
 
     A member whose data dir is ever wiped, or not mounted, then cannot found an empty cluster. Units, containers and plain

@@ -10,7 +10,7 @@ from requorum import errors
 from requorum.cli import confirm, options
 
 if TYPE_CHECKING:
-    from requorum.operations.hosts import Where
+    from requorum.operations.hosts import HostSelection
 
 
 @click.command()
@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 @click.option("--all", "repeat", is_flag=True, help="Also run the hooks that have already succeeded.")
 @options.duration("--ready-timeout", "30s", "How long to wait for an API server (default: 30s).")
 @options.output()
-def hooks(run: str, where: Where, repeat: bool, ready_timeout: float, output: str) -> int:
+def hooks(run: str, where: HostSelection, repeat: bool, ready_timeout: float, output: str) -> int:
     """Run the inventory's after_recovery hooks for a finished recovery or startup, from the first that has not succeeded.
 
     It does not ask for confirmation. Exits with 3 if a hook fails or cannot run.

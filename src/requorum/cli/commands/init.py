@@ -15,7 +15,7 @@ if TYPE_CHECKING:
     from requorum.deployments.values import Named
     from requorum.evidence.model import HostEvidence, MemberEvidence
     from requorum.inventory.inventory import Host
-    from requorum.operations.hosts import Where
+    from requorum.operations.hosts import HostSelection
 
 DEFAULT = "requorum.yaml"
 
@@ -30,7 +30,7 @@ DEFAULT = "requorum.yaml"
     show_default=True,
     help="The file to write.",
 )
-def init(where: Where, cluster: str, save: Path) -> int:
+def init(where: HostSelection, cluster: str, save: Path) -> int:
     """Look at the hosts of an Ansible inventory, or at --hosts A,B,C, and write requorum's own inventory of them.
 
     It holds roles, units and how to reach the hosts. Names, URLs, directories and certificates are read from the hosts each time.

@@ -11,7 +11,7 @@ from requorum.cli import confirm as cli_confirm
 from requorum.cli import options
 
 if TYPE_CHECKING:
-    from requorum.operations.hosts import Where
+    from requorum.operations.hosts import HostSelection
 
 
 @click.command()
@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 @click.option("--dry-run", is_flag=True, help="Only show the sizes, and what fills the db.")
 @cli_confirm.options
 @options.output()
-def maintain(where: Where, dry_run: bool, yes: bool, confirm: str, output: str) -> int:
+def maintain(where: HostSelection, dry_run: bool, yes: bool, confirm: str, output: str) -> int:
     """Show what fills the db; then compact, defragment one member at a time, and disarm a NOSPACE alarm.
 
     A CORRUPT alarm is explained, and never disarmed. Exits with 3 if an alarm still stands, or a db stays near its quota.

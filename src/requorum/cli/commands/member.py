@@ -11,7 +11,7 @@ from requorum.cli import completion, options
 from requorum.cli import confirm as cli_confirm
 
 if TYPE_CHECKING:
-    from requorum.operations.hosts import Where
+    from requorum.operations.hosts import HostSelection
 
 
 @click.group()
@@ -36,7 +36,7 @@ def member() -> None:
 @options.output("name")
 def replace_member(
     name: str,
-    where: Where,
+    where: HostSelection,
     on: str,
     powered_off: tuple[str, ...],
     dry_run: bool,

@@ -11,12 +11,12 @@ from requorum.cli import options
 from requorum.errors import Refused
 
 if TYPE_CHECKING:
-    from requorum.operations.hosts import Where
+    from requorum.operations.hosts import HostSelection
 
 
 @click.command("on-call")
 @options.where
-def on_call(where: Where) -> int:
+def on_call(where: HostSelection) -> int:
     """Walk through survey, decision, recovery and proof, one question at a time.
 
     Each answer shows the command that does the same. Nothing is changed before you say so, and Enter alone is always the careful

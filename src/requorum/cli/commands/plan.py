@@ -10,7 +10,7 @@ import click
 from requorum.cli import options
 
 if TYPE_CHECKING:
-    from requorum.operations.hosts import Where
+    from requorum.operations.hosts import HostSelection
 
 
 @click.command()
@@ -25,7 +25,7 @@ if TYPE_CHECKING:
 )
 @options.output()
 def plan(
-    where: Where,
+    where: HostSelection,
     snapshots: tuple[str, ...],
     source: str,
     powered_off: tuple[str, ...],

@@ -20,7 +20,7 @@ from requorum.cli import options
 from requorum.errors import UsageError
 
 if TYPE_CHECKING:
-    from requorum.operations.hosts import Where
+    from requorum.operations.hosts import HostSelection
 
 _kubeconfig = click.option(
     "--kubeconfig",
@@ -47,7 +47,7 @@ _take_over = click.option("--take-over", is_flag=True, help="Take the lock of a 
 @cli_confirm.options
 @options.output("name")
 def shutdown(
-    where: Where,
+    where: HostSelection,
     powered_off: tuple[str, ...],
     back_by: datetime.datetime | None,
     drain: bool,
@@ -130,7 +130,7 @@ def shutdown(
 @cli_confirm.options
 @options.output("name")
 def startup(
-    where: Where,
+    where: HostSelection,
     powered_off: tuple[str, ...],
     wake: str,
     ready_timeout: float,

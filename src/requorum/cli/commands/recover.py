@@ -13,7 +13,7 @@ from requorum.cli import options
 from requorum.errors import UsageError
 
 if TYPE_CHECKING:
-    from requorum.operations.hosts import Where
+    from requorum.operations.hosts import HostSelection
 
 
 @click.command()
@@ -28,7 +28,7 @@ if TYPE_CHECKING:
 @cli_confirm.options
 @options.output("name")
 def recover(
-    where: Where,
+    where: HostSelection,
     snapshots: tuple[str, ...],
     plan_path: Path | None,
     source: str,
@@ -96,7 +96,7 @@ def recover(
 @options.output("name")
 def resume(
     run: str,
-    where: Where,
+    where: HostSelection,
     without: tuple[str, ...],
     take_over: bool,
     runbook: bool,

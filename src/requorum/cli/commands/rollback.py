@@ -12,7 +12,7 @@ from requorum.cli import confirm as cli_confirm
 from requorum.cli import options
 
 if TYPE_CHECKING:
-    from requorum.operations.hosts import Where
+    from requorum.operations.hosts import HostSelection
 
 
 @click.command()
@@ -28,7 +28,7 @@ if TYPE_CHECKING:
 @options.output()
 def rollback(
     run: str,
-    where: Where,
+    where: HostSelection,
     without: tuple[str, ...],
     yes: bool,
     confirm: str,

@@ -13,14 +13,14 @@ from requorum.cli import confirm as cli_confirm
 from requorum.errors import UsageError
 
 if TYPE_CHECKING:
-    from requorum.operations.hosts import Where
+    from requorum.operations.hosts import HostSelection
 
 
 @click.command()
 @click.argument("run", default="", shell_complete=completion.runs)
 @options.where
 @options.output("name")
-def runs(run: str, where: Where, output: str) -> None:
+def runs(run: str, where: HostSelection, output: str) -> None:
     """List every run of this machine, oldest first, or show the whole record of one; with an inventory, also those on the hosts.
 
     A record stays for good: `requorum cleanup RUN` only frees the disks.
@@ -59,7 +59,7 @@ def runs(run: str, where: Where, output: str) -> None:
 @options.output()
 def cleanup(
     run: str,
-    where: Where,
+    where: HostSelection,
     without: tuple[str, ...],
     every: bool,
     older_than: float | None,

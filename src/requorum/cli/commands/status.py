@@ -11,14 +11,14 @@ from requorum import errors
 from requorum.cli import options
 
 if TYPE_CHECKING:
-    from requorum.operations.hosts import Where
+    from requorum.operations.hosts import HostSelection
 
 
 @click.command()
 @options.where
 @options.powered_off
 @options.output("name")
-def status(where: Where, powered_off: tuple[str, ...], output: str) -> int:
+def status(where: HostSelection, powered_off: tuple[str, ...], output: str) -> int:
     """List unfinished runs, fences, locks, failed hooks, image pins and kept data, each with the command that clears it.
 
     It reads the hosts, so it works from any machine; hooks are known only where they ran. Changes nothing.

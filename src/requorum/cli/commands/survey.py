@@ -11,7 +11,7 @@ from requorum.cli import options
 from requorum.errors import UsageError
 
 if TYPE_CHECKING:
-    from requorum.operations.hosts import Where
+    from requorum.operations.hosts import HostSelection
 
 
 @click.command()
@@ -29,7 +29,7 @@ if TYPE_CHECKING:
 @options.output("name")
 def survey(
     dirs: tuple[Path, ...],
-    where: Where,
+    where: HostSelection,
     snapshots: tuple[str, ...],
     powered_off: tuple[str, ...],
     seen_revision: int,

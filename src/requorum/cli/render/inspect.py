@@ -7,7 +7,7 @@ import msgspec
 
 from requorum.cli.render import common as render
 from requorum.cli.terminal import console
-from requorum.evidence.model import DbEvidence, Tail, Unknown
+from requorum.evidence.model import DbEvidence, ReplayResult, Unknown
 
 SHOWN = 10
 """So many damaged places are printed one by one; JSON has them all."""
@@ -51,7 +51,7 @@ def _rows(answer: dict[str, Any]) -> list[tuple[str, str]]:
         rows.append(("log", log.unknown))
     elif log is not None:
         rows += _log_rows(msgspec.to_builtins(log))
-    if isinstance(tail, Tail):
+    if isinstance(tail, ReplayResult):
         exact = "exactly" if not tail.doubts else "at most"
         rows.append(
             (

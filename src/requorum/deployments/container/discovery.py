@@ -15,7 +15,7 @@ from typing import Any
 from requorum.deployments import command, hostfile, settings
 from requorum.deployments.config import MemberConfig
 from requorum.deployments.container import envlist, options, restarts
-from requorum.deployments.container.values import ContainerDeployment, Run
+from requorum.deployments.container.values import ContainerDeployment, RunCommand
 from requorum.deployments.systemd import exec_line, unitfile, unitsettings
 from requorum.deployments.systemd.unitsettings import Started
 from requorum.deployments.systemd.values import SystemdDeployment
@@ -67,7 +67,7 @@ def _of_script(text: str, words: Sequence[str], where: str) -> list[str]:
 
 
 def _found(
-    host: Connection, unit: SystemdDeployment, run: Run, where: str, variables: Mapping[str, str]
+    host: Connection, unit: SystemdDeployment, run: RunCommand, where: str, variables: Mapping[str, str]
 ) -> ContainerDeployment:
     engine = os.path.basename(run.engine[0])
     if unit.user != "root" or any(variables.get(name) for name in _AWAY):
@@ -113,7 +113,7 @@ def _found(
     return replace(made, service=replace(unit, config=_on_host(made, config) if config else ""))
 
 
-def _asked(host: Connection, run: Run, where: str, kind: str, name: str) -> dict[str, Any]:
+def _asked(host: Connection, run: RunCommand, where: str, kind: str, name: str) -> dict[str, Any]:
     """What the engine knows of an image or a volume; raises RequorumError where it does not answer, or has none."""
     engine = run.engine[0]
     try:
@@ -133,7 +133,7 @@ def _asked(host: Connection, run: Run, where: str, kind: str, name: str) -> dict
     return answer if isinstance(answer, dict) else {}
 
 
-def _source(host: Connection, run: Run, source: str, where: str) -> str:
+def _source(host: Connection, run: RunCommand, source: str, where: str) -> str:
     """Where a mount leads on the host: a path, or the folder of a volume that has a plain one."""
     if source.startswith("/"):
         return source

@@ -8,7 +8,7 @@ import os
 import posixpath
 from collections.abc import Sequence
 
-from requorum.deployments.container.values import Run
+from requorum.deployments.container.values import RunCommand
 from requorum.errors import RequorumError
 
 ENGINES = ("docker", "podman", "nerdctl")
@@ -52,7 +52,7 @@ ELSEWHERE = ("-H", "--host", "-c", "--context", "--connection", "-r", "--remote"
 _HINT = "give the data dirs as they lie on the hosts: requorum survey DIR DIR DIR, then requorum rebuild DIR DIR DIR -o FILE"
 
 
-def read(words: Sequence[str], where: str) -> Run:
+def read(words: Sequence[str], where: str) -> RunCommand:
     """The parts of an engine's command line; raises RequorumError for what is not understood."""
     engine = os.path.basename(words[0])
     begin = next((number for number, word in enumerate(words) if word == "run"), 0)
@@ -75,7 +75,10 @@ def read(words: Sequence[str], where: str) -> Run:
     if position >= len(words):
         raise RequorumError(f"{where}: {engine} run names no image", hint=_HINT)
     return _checked(
-        Run(engine=tuple(own), options=tuple(options), image=words[position], words=tuple(words[position + 1 :])), where
+        RunCommand(
+            engine=tuple(own), options=tuple(options), image=words[position], words=tuple(words[position + 1 :])
+        ),
+        where,
     )
 
 
@@ -99,7 +102,7 @@ def _option(words: Sequence[str], position: int) -> tuple[list[tuple[str, str]],
     return [*pairs, (name, "".join(words[position + 1 : position + 2]))], position + 2
 
 
-def _checked(run: Run, where: str) -> Run:
+def _checked(run: RunCommand, where: str) -> RunCommand:
     """Raise RequorumError for options by which the container's addresses, or its users, are not the host's."""
     engine = os.path.basename(run.engine[0])
     if run.last("network") != "host":
@@ -119,7 +122,7 @@ def _checked(run: Run, where: str) -> Run:
     return run
 
 
-def mounts(run: Run, where: str) -> list[tuple[str, str]]:
+def mounts(run: RunCommand, where: str) -> list[tuple[str, str]]:
     """(path in the container, path on the host or name of a volume) of every mount; raises RequorumError for one whose files
     would not be the host's as they are."""
     pairs = []

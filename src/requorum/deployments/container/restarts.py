@@ -7,7 +7,7 @@ import re
 from collections.abc import Sequence
 from pathlib import Path
 
-from requorum.deployments.container.values import Run
+from requorum.deployments.container.values import RunCommand
 from requorum.errors import RequorumError
 from requorum.hosts.connection import Connection
 from requorum.hosts.system import commands
@@ -48,7 +48,7 @@ def would_wake(states: str) -> bool:
     return "SubState=listening" in socket and bool(stopped) and not re.search(r"^Job=[1-9]", service, re.MULTILINE)
 
 
-def remove(host: Connection, run: Run) -> None:
+def remove(host: Connection, run: RunCommand) -> None:
     """Remove the container that a unit has left behind, where it has a name."""
     name, engine = run.last("name"), run.engine
     if not name:
@@ -65,7 +65,7 @@ def remove(host: Connection, run: Run) -> None:
             ) from err
 
 
-def refuse_others(host: Connection, run: Run, folders: Sequence[Path]) -> None:
+def refuse_others(host: Connection, run: RunCommand, folders: Sequence[Path]) -> None:
     """Raise RequorumError where the engine would start a container by itself that writes to a member's files: one that somebody
     made by hand may be waiting for its next try, and is no process meanwhile."""
     engine = os.path.basename(run.engine[0])
@@ -80,7 +80,7 @@ def refuse_others(host: Connection, run: Run, folders: Sequence[Path]) -> None:
             )
 
 
-def _containers(host: Connection, run: Run) -> list[str]:
+def _containers(host: Connection, run: RunCommand) -> list[str]:
     """A line for each container, running or not: they may come and go between the two questions."""
     for tries_left in reversed(range(_TRIES)):
         try:

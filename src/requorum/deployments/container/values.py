@@ -10,7 +10,7 @@ from requorum.etcd.versions import of_image
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Run:
+class RunCommand:
     """``docker run``, or another engine's: the engine with its own options, those of the container by their long names, its
     image, and the words behind that."""
 
@@ -27,13 +27,13 @@ class Run:
         """The value of an option that counts once; empty where it is not there."""
         return (self.all(name) or ("",))[-1]
 
-    def with_variables(self, variables: dict[str, str]) -> Run:
+    def with_variables(self, variables: dict[str, str]) -> RunCommand:
         """The same with more variables for the container: they count more than those before them."""
         return replace(
             self, options=(*self.options, *(("env", f"{name}={value}") for name, value in variables.items()))
         )
 
-    def with_command(self, words: list[str]) -> Run:
+    def with_command(self, words: list[str]) -> RunCommand:
         """The same with another command line in the container, whatever its image would start."""
         options = (*((name, value) for name, value in self.options if name != "entrypoint"), ("entrypoint", words[0]))
         return replace(self, options=options, words=tuple(words[1:]))
@@ -56,7 +56,7 @@ class ContainerDeployment:
     """
 
     service: SystemdDeployment
-    run: Run
+    run: RunCommand
     run_at: str
     command: tuple[str, ...]
     variables: tuple[tuple[str, str], ...] = ()

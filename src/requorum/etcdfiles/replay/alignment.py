@@ -40,7 +40,7 @@ Write = FrozenSet[Tuple[bool, bytes, bytes]]
 
 
 @dataclass(frozen=True)
-class Footing:
+class WalAlignment:
     """How far a db's data goes by the log beside it.
 
     ``kind``: ``records`` (the entries up to its index wrote its last revisions), ``start`` (the log says that it begins
@@ -78,7 +78,7 @@ class _Entries:
     around: Callable[[int], Dict[int, Entry]]
 
 
-def footing_of(facts: DbFacts, log: Log) -> Optional[Footing]:
+def footing_of(facts: DbFacts, log: Log) -> Optional[WalAlignment]:
     """Tie a db to the log beside it; ``None`` where there is nothing to compare. ``log`` must have the bodies of the
     entries just below the db's index. Only where that is not where the data ends is the whole log searched for it."""
 
@@ -93,7 +93,7 @@ def footing_of(facts: DbFacts, log: Log) -> Optional[Footing]:
     )
 
 
-def footing_on(facts: DbFacts, entries: Sequence[Entry], *, begins_empty: bool) -> Optional[Footing]:
+def footing_on(facts: DbFacts, entries: Sequence[Entry], *, begins_empty: bool) -> Optional[WalAlignment]:
     """Tie a db to the last entries of another log of the same history, which follow each other. ``begins_empty``: the store was
     empty before that log's first entry, whether it is among them or not: N entries make at most N revisions."""
     held = {entry.index: entry for entry in entries}
@@ -102,12 +102,12 @@ def footing_on(facts: DbFacts, entries: Sequence[Entry], *, begins_empty: bool) 
     return _tie(facts, _Entries(max(held), held, 0, begins_empty, lambda: iter(entries), lambda _: held))
 
 
-def _tie(facts: DbFacts, log: _Entries) -> Optional[Footing]:
+def _tie(facts: DbFacts, log: _Entries) -> Optional[WalAlignment]:
     index, last = facts.consistent_index, log.last
     if facts.damage or facts.last_revision < 2 or facts.revision != facts.last_revision:
         return None
     if log.begin and index == log.begin:
-        return Footing(START, index)
+        return WalAlignment(START, index)
     behind = max(index - last, 0)
     try:
         records = _records(facts, min(ENOUGH + behind, DEEPEST))
@@ -123,8 +123,8 @@ def _tie(facts: DbFacts, log: _Entries) -> Optional[Footing]:
     if found.contradiction:
         places = _search(log, records)
         if not places:
-            return Footing(REFUTED, 0, why=found.contradiction)
-        return Footing(MOVED if len(places) == 1 else UNCLEAR, places[0], why=found.contradiction)
+            return WalAlignment(REFUTED, 0, why=found.contradiction)
+        return WalAlignment(MOVED if len(places) == 1 else UNCLEAR, places[0], why=found.contradiction)
     if not found.matched:
         # By its index, all that was looked at could have come behind the log's end: it need not have. Only a log from the
         # first entry on tells: clients may write the same things again and again.
@@ -132,22 +132,22 @@ def _tie(facts: DbFacts, log: _Entries) -> Optional[Footing]:
         if not places:
             return None
         why = f"the log ends at {last}, and the db's last revisions are older"
-        return Footing(MOVED if len(places) == 1 else UNCLEAR, places[0], why=why)
+        return WalAlignment(MOVED if len(places) == 1 else UNCLEAR, places[0], why=why)
     if not behind and found.matched < FEW:
         # Where guards and leases decide, an entry may have written or not: one delete of a key looks like any other.
         places = _search(log, records)
         if places and found.anchor not in places:
             why = f"its last revisions are those that the entries up to {places[-1]} wrote"
-            return Footing(MOVED if len(places) == 1 else UNCLEAR, places[0], why=why)
+            return WalAlignment(MOVED if len(places) == 1 else UNCLEAR, places[0], why=why)
     if behind and not found.skipped:
         why = f"the log ends at {last}, and the db holds nothing that came behind that"
         places = _search(log, records) or [found.anchor]
         if _impossible(log, facts.revision, places[-1]):
             return None  # so few entries cannot have come to that revision
-        return Footing(MOVED if len(places) == 1 else UNCLEAR, places[0], why=why)
+        return WalAlignment(MOVED if len(places) == 1 else UNCLEAR, places[0], why=why)
     if behind:
-        return Footing(BEYOND, found.anchor, extra=found.skipped)
-    return Footing(RECORDS, found.anchor)
+        return WalAlignment(BEYOND, found.anchor, extra=found.skipped)
+    return WalAlignment(RECORDS, found.anchor)
 
 
 def _impossible(log: _Entries, revision: int, index: int) -> bool:

@@ -50,7 +50,7 @@ class Segment:
 
 
 @dataclass(frozen=True)
-class TermRun:
+class TermRange:
     """Entries ``first`` to ``last`` (both included) are there, whole, and of one term."""
 
     first: int
@@ -82,7 +82,7 @@ class Log:
     cluster_id: int
     hard_state: Optional[HardState]
     marks: Tuple[SnapshotMark, ...]
-    runs: Tuple[TermRun, ...]
+    runs: Tuple[TermRange, ...]
     entries: Dict[int, Entry]
     conf_changes: Tuple[Entry, ...]
     unreadable: Indexes
@@ -407,7 +407,7 @@ class Reading:
             cluster_id=self.ids[1],
             hard_state=self.hard_state,
             marks=tuple(self.marks),
-            runs=tuple(TermRun(*run) for run in self.runs),
+            runs=tuple(TermRange(*run) for run in self.runs),
             entries=self.entries,
             conf_changes=tuple(self.conf_changes),
             unreadable=Indexes(lost),

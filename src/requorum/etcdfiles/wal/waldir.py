@@ -19,14 +19,14 @@ from requorum.etcdfiles.faults import EtcdFileError
 from requorum.etcdfiles.protowire import WireError
 from requorum.etcdfiles.wal.chain import ENTRY, SNAPSHOT, entry_head
 from requorum.etcdfiles.wal.hashes import EntryHashes
-from requorum.etcdfiles.wal.reading import Log, Reading, Segment, TermRun
+from requorum.etcdfiles.wal.reading import Log, Reading, Segment, TermRange
 from requorum.etcdfiles.wal.scan import Record, Scan
 
 __all__ = [
     "SEGMENT_NAME",
     "Log",
     "Segment",
-    "TermRun",
+    "TermRange",
     "broken_copies",
     "entries_of",
     "entry_index",

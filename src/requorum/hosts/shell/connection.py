@@ -85,11 +85,11 @@ class Shell:
 
     def call(self, function: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
         """Do there what a function does; RequorumError where that needs a Python."""
-        twin: Any = THERE.get(function)
+        twin: Any = SHELL_FALLBACKS.get(function)
         if twin is not None:
             result: T = twin(self, *args, **kwargs)
             return result
-        if not timeouts.is_made_of_parts(function):
+        if not timeouts.is_composite(function):
             raise RequorumError(
                 f"{self.name}: {function.__name__.replace('_', ' ')} needs a Python there, and it has none",
                 hint="install python3 on it, or let another host do it",
@@ -384,7 +384,7 @@ def _no_http(url: str) -> NoReturn:
     raise net.probe_error(url, "the host has no Python")
 
 
-THERE: dict[Callable[..., Any], Callable[..., Any]] = {
+SHELL_FALLBACKS: dict[Callable[..., Any], Callable[..., Any]] = {
     commands.run: _run,
     commands.which: _which,
     net.clock: lambda host: float(host.do("date +%s.%N")),

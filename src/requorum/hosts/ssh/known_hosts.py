@@ -15,7 +15,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from requorum.hosts import activity
-from requorum.hosts.parallel import at_once, process_limit
+from requorum.hosts.parallel import parallel_map, process_limit
 from requorum.hosts.ssh import client, logins
 from requorum.hosts.ssh.address import Address
 
@@ -43,8 +43,10 @@ def record(addresses: Mapping[str, Address], accept: Callable[[str], bool]) -> N
     remote = {name: address for name, address in addresses.items() if not address.local}
     ways = {address.via.host: address.via for address in remote.values() if address.via is not None}
     for some in (ways, remote):
-        found = [new for new in at_once(_unrecorded, some.items(), limit=process_limit(LOOKUPS)) if new is not None]
-        asked = [new for new in at_once(_with_key, found, limit=process_limit()) if new.lines]
+        found = [
+            new for new in parallel_map(_unrecorded, some.items(), limit=process_limit(LOOKUPS)) if new is not None
+        ]
+        asked = [new for new in parallel_map(_with_key, found, limit=process_limit()) if new.lines]
         if asked and accept(_question(asked)):
             for new in asked:
                 _write(new)

@@ -12,13 +12,13 @@ from pathlib import Path
 
 from requorum.etcdfiles import ownfiles
 from requorum.hosts.system.files import fsync_dir, remove_made, same_content
-from requorum.hosts.timeouts import within
+from requorum.hosts.timeouts import time_limit
 
 TREES = ("old", "copy", "new", "rolled-back")
 """The folders of a run that hold a member's data dir; its WAL dir, where that lies apart, is in ``TREE-wal``."""
 
 
-@within(3600.0)
+@time_limit(3600.0)
 def remove_run(folder: Path, data_dir: Path, wal_dir: Path) -> tuple[str, ...]:
     """Remove the folder of a run, but for what is neither etcd's nor the run's. Returns the paths of what stays, where it lies.
 

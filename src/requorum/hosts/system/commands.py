@@ -17,7 +17,7 @@ from pathlib import Path
 
 from requorum.hosts import timeouts
 from requorum.hosts.system import capabilities
-from requorum.hosts.timeouts import part, within
+from requorum.hosts.timeouts import part, time_limit
 
 _PRCTL = getattr(ctypes.CDLL(None), "prctl", None)
 """None on macOS, and on a Python without ctypes."""
@@ -78,7 +78,7 @@ def last_line(text: str) -> str:
     return re.sub("^Error: ", "", lines[-1].strip())[:600] if lines else ""
 
 
-@within(7200.0)
+@time_limit(7200.0)
 @part
 def run(
     argv: Sequence[str | os.PathLike[str]],

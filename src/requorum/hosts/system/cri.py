@@ -14,7 +14,7 @@ from pathlib import Path
 
 from requorum.errors import RequorumError
 from requorum.hosts.system import commands, files
-from requorum.hosts.timeouts import made_of_parts, part, within
+from requorum.hosts.timeouts import composite, part, time_limit
 
 FOLDERS = (*commands.PATH.split(":"), "/opt/bin", "/var/lib/rancher/rke2/bin")
 SECONDS = 20.0
@@ -40,7 +40,7 @@ def _client(socket: str) -> tuple[str, list[str]]:
     return "ctr" if argv else "", argv
 
 
-@made_of_parts
+@composite
 def has_client(socket: str) -> bool:
     """Return whether the host has a program that can query this runtime."""
     return bool(_client(socket)[0])
@@ -70,7 +70,7 @@ def ask(socket: str, argv: Sequence[str]) -> str:
         raise RequorumError(f"the container runtime does not answer: {err}") from err
 
 
-@made_of_parts
+@composite
 def fault_of(socket: str) -> str:
     """Why the runtime does not answer; empty when it does, or when there is nothing to ask it with."""
     name, argv = _client(socket)
@@ -83,7 +83,7 @@ def fault_of(socket: str) -> str:
     return ""
 
 
-@made_of_parts
+@composite
 def running(socket: str, namespace: str, pod: str, *, sandbox: bool) -> tuple[str, ...]:
     """The ids of a pod's containers that run, with ``sandbox`` that of its sandbox too; none when there is nothing to ask
     the runtime with. Raises RequorumError when it does not answer.
@@ -119,7 +119,7 @@ def _of_crictl(answer: str, key: str, namespace: str, pod: str) -> list[str]:
         raise RequorumError(f"the container runtime's answer cannot be read: {err!r}") from err
 
 
-@made_of_parts
+@composite
 def has_image(socket: str, image: str) -> bool:
     """Whether an image is on this host; True where there is nothing to ask with. Raises RequorumError when the runtime
     does not answer."""
@@ -153,8 +153,8 @@ def reference(image: str) -> str:
     return f"{folder}/{last}@{digest}" if at else f"{folder}/{last}:{tag or 'latest'}"
 
 
-@made_of_parts
-@within(300.0)
+@composite
+@time_limit(300.0)
 def copy_out(socket: str, image: str, names: Sequence[str], folder: Path) -> tuple[str, ...]:
     """Copy programs out of an image into a folder; returns the names that were in it.
 

@@ -18,7 +18,7 @@ import stat
 from pathlib import Path
 
 from requorum.etcdfiles.faults import open_regular
-from requorum.hosts.timeouts import part, within
+from requorum.hosts.timeouts import part, time_limit
 
 _FICLONE = 0x40049409
 _BLOCK = 4 << 20
@@ -132,7 +132,7 @@ def part_of(path: Path) -> Path:
     return path.with_name(f".{path.name}.part")
 
 
-@within(120.0)
+@time_limit(120.0)
 @part
 def write_durably(path: Path, data: bytes, mode: int = 0o600) -> None:
     """Write a file whole or not at all."""
@@ -214,7 +214,7 @@ def rename(source: Path, target: Path) -> None:
     os.rename(source, target)
 
 
-@within(1800.0)
+@time_limit(1800.0)
 def copy_durably(source: Path, target: Path, mode: int = 0o600) -> None:
     """Copy a file's bytes to a new file (a reflink where the file system can, never a hard link), durable."""
     with source.open("rb") as read:
@@ -250,7 +250,7 @@ def own_like(path: Path, info: os.stat_result) -> None:
     path.chmod(stat.S_IMODE(info.st_mode))
 
 
-@within(600.0)
+@time_limit(600.0)
 @part
 def remove_made(path: Path) -> None:
     """Remove a folder or file that a run itself made; one that is not there is fine."""
@@ -263,7 +263,7 @@ def remove_made(path: Path) -> None:
         fsync_dir(path.parent)
 
 
-@within(1800.0)
+@time_limit(1800.0)
 def sha256_of(path: Path) -> str:
     """The sha256 of a file, in hexadecimal."""
     digest = hashlib.sha256()
@@ -334,7 +334,7 @@ def size_if_there(path: Path) -> int:
         return 0
 
 
-@within(1800.0)
+@time_limit(1800.0)
 def finish_part(part: Path, target: Path, sha256: str, found: str = "") -> bool:
     """Give a file that arrived its name, durable, if it is the right one; a wrong one is removed. Returns which.
 

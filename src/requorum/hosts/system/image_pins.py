@@ -16,7 +16,7 @@ import shlex
 from collections.abc import Sequence
 
 from requorum.hosts.system import commands, cri
-from requorum.hosts.timeouts import made_of_parts, within
+from requorum.hosts.timeouts import composite, time_limit
 
 PIN = "io.cri-containerd.pinned"
 _OURS = "requorum/pinned-by-"
@@ -24,7 +24,7 @@ _OURS = "requorum/pinned-by-"
 _COPY_SECONDS = 120.0
 
 
-@made_of_parts
+@composite
 def setting(name: str) -> str:
     """A string in containerd's configuration, by a pattern of its name; empty where that cannot be told."""
     program = commands.which("containerd", cri.FOLDERS)
@@ -35,8 +35,8 @@ def setting(name: str) -> str:
     return ""
 
 
-@made_of_parts
-@within(900.0)
+@composite
+@time_limit(900.0)
 def missing(socket: str, image: str) -> str:
     """The image that a pod lacks on this host, its own or that of every pod's sandbox; empty where neither is known to. What any
     run has a spare of is brought back first."""
@@ -51,8 +51,8 @@ def missing(socket: str, image: str) -> str:
     return setting("sandbox(?:_image)?")
 
 
-@made_of_parts
-@within(900.0)
+@composite
+@time_limit(900.0)
 def pin(socket: str, wanted: Sequence[str], run: str, *, spares: bool) -> tuple[str, ...]:
     """Pin some images and that of their sandboxes; returns those that are there. One that is gone comes back from its spare."""
     ctr = cri.ctr(socket)
@@ -70,8 +70,8 @@ def pin(socket: str, wanted: Sequence[str], run: str, *, spares: bool) -> tuple[
     return tuple(names)
 
 
-@made_of_parts
-@within(900.0)
+@composite
+@time_limit(900.0)
 def unpin(socket: str, run: str) -> None:
     """Take away the pins and the spares of a run; an image stays pinned while another run holds it."""
     ctr = cri.ctr(socket)
@@ -87,7 +87,7 @@ def unpin(socket: str, run: str) -> None:
         cri.ask(socket, [*ctr, "namespaces", "remove", f"requorum-{run}"])
 
 
-@made_of_parts
+@composite
 def pins(socket: str) -> tuple[tuple[str, str], ...]:
     """Return the run and the image of each pin that a run holds."""
     if not cri.ctr(socket):

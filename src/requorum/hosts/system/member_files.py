@@ -18,7 +18,7 @@ from requorum.etcdfiles import ownfiles
 from requorum.etcdfiles.faults import advise
 from requorum.hosts.system import files
 from requorum.hosts.system.files import copy_durably, copy_xattrs, fsync_dir, make_dir, own_like, part_of, remove_made
-from requorum.hosts.timeouts import within
+from requorum.hosts.timeouts import time_limit
 
 STAYS = ("lost+found", ".requorum")
 """What stays in a folder that is a mount root when all else is moved."""
@@ -48,7 +48,7 @@ def is_own(name: str, *, log: bool) -> bool:
     return ownfiles.is_own(name, in_wal_dir=True) if log else ownfiles.is_own(f"member/snap/{name}")
 
 
-@within(600.0)
+@time_limit(600.0)
 def move(source: Path, target: Path, work: Path, *, log: bool, others: bool = False) -> int:
     """Move a member's own files to another folder on the same file system, durable; returns how many.
 
@@ -67,7 +67,7 @@ def move(source: Path, target: Path, work: Path, *, log: bool, others: bool = Fa
     return len(names)
 
 
-@within(3600.0)
+@time_limit(3600.0)
 def copy(source: Path, target: Path, work: Path, *, log: bool) -> int:
     """Copy a member's own files to a new folder, whole or not at all; returns how many. One that is there stays as it is."""
     if target.is_dir() or not source.is_dir():
@@ -85,7 +85,7 @@ def copy(source: Path, target: Path, work: Path, *, log: bool) -> int:
     return len(names)
 
 
-@within(3600.0)
+@time_limit(3600.0)
 def part_from_others(folder: Path, work: Path, *, log: bool) -> int:
     """Let own files that have a second name (a backup by ``cp -al``) be files of their own: etcd writes to them in place, and
     would change the other, too. Returns how many. They are copied in ``work``, on the same file system."""
@@ -121,7 +121,7 @@ def _make_like(folder: Path, like: Path, work: Path, names: Sequence[str] = ()) 
     fsync_dir(folder.parent)
 
 
-@within(3600.0)
+@time_limit(3600.0)
 def difference(source: Path, copied: Path, *, log: bool) -> str:
     """The name of the first own file that a copy lacks, or has more, or with another content; empty when there is none.
 
@@ -138,7 +138,7 @@ def difference(source: Path, copied: Path, *, log: bool) -> str:
     return ""
 
 
-@within(600.0)
+@time_limit(600.0)
 def put_in(tree: Path, folder: Path, displaced: Path | None = None) -> None:
     """Move all that lies in a folder of a run into a member's, durable; the emptied folder goes.
 
@@ -192,7 +192,7 @@ def locked(paths: Sequence[Path]) -> str:
     return ""
 
 
-@within(600.0)
+@time_limit(600.0)
 def trial(folder: Path, kept: Path, room: int) -> str:
     """Try what a run will do: move a file from a member's folder to where its old ones will be kept, and write so many bytes
     there. Returns why that fails; empty when it does not. Nothing is left behind.

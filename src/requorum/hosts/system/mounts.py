@@ -8,7 +8,7 @@ import re
 from pathlib import Path
 
 from requorum.hosts.system.files import fsync_dir, xattr_names
-from requorum.hosts.timeouts import within
+from requorum.hosts.timeouts import time_limit
 
 _LABEL = "security.selinux"
 _OCTAL = re.compile(rb"\\([0-7]{3})")
@@ -27,7 +27,7 @@ def own_tree_like(path: Path, like: Path) -> None:
             os.chown(entry, info.st_uid, info.st_gid, follow_symlinks=False)
 
 
-@within(600.0)
+@time_limit(600.0)
 def sync_tree(path: Path) -> None:
     """Make a folder that a program wrote durable, file by file."""
     for folder, _, names in os.walk(path, topdown=False):

@@ -20,7 +20,7 @@ from pathlib import Path
 
 from requorum.errors import RequorumError
 from requorum.etcdfiles.faults import advise
-from requorum.hosts.timeouts import within
+from requorum.hosts.timeouts import time_limit
 
 _BLOCK = 1 << 20
 CONNECT_SECONDS = 5.0
@@ -136,7 +136,7 @@ def _write_back(fd: int, offset: int, count: int) -> None:
     advise(fd, "DONTNEED", offset, count)
 
 
-@within(3600.0)
+@time_limit(3600.0)
 def take(address: str, port: int, tls: PeerTls, token: bytes, part: Path, size: int) -> str:
     """Fetch a file that is offered, from where an earlier try broke off; returns the sha256 of the whole.
 

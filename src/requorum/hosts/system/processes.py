@@ -14,7 +14,7 @@ from pathlib import Path
 from requorum.errors import RequorumError
 from requorum.hosts.system import capabilities, etcd_cmdline, lsof, open_files
 from requorum.hosts.system import commands as system_commands
-from requorum.hosts.timeouts import made_of_parts, part, within
+from requorum.hosts.timeouts import composite, part, time_limit
 
 _LISTEN = "0A"
 STOP_SECONDS = 20.0
@@ -90,7 +90,7 @@ class Thread:
     waits: int
 
 
-@made_of_parts
+@composite
 def threads_on(folders: Sequence[Path]) -> tuple[Thread, ...]:
     """The threads of every process on some folders."""
     return tuple(thread for holder in holders_of(list(folders)) for thread in threads_of(holder.pid))
@@ -219,7 +219,7 @@ def _ports(pid: int) -> tuple[int, ...]:
     return tuple(sorted(ports))
 
 
-@made_of_parts
+@composite
 def stop_holders(folders: Sequence[Path], grace: float = STOP_SECONDS / 2) -> tuple[int, ...]:
     """Stop every etcd that has these files open and wait for its end: SIGTERM, and ``grace`` seconds later
     SIGKILL. Returns the pids.
@@ -293,8 +293,8 @@ def _network(process: str) -> str:
         return ""
 
 
-@made_of_parts
-@within(STOP_SECONDS * 3)
+@composite
+@time_limit(STOP_SECONDS * 3)
 def stop_commands(
     lines: Sequence[Sequence[str]], programs: Sequence[str], grace: float = STOP_SECONDS / 2
 ) -> tuple[int, ...]:

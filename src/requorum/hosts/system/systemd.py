@@ -22,7 +22,7 @@ from pathlib import Path
 
 from requorum.errors import RequorumError
 from requorum.hosts.system import commands, files
-from requorum.hosts.timeouts import made_of_parts, within
+from requorum.hosts.timeouts import composite, time_limit
 from requorum.shellwords import quote
 
 FENCE = "90-requorum-fence.conf"
@@ -109,7 +109,7 @@ def _systemctl(*words: str, seconds: float = 30.0) -> str:
     return commands.run(["systemctl", *words], seconds=seconds, env={"LC_ALL": "C"}, tied=False).out
 
 
-@made_of_parts
+@composite
 def show(names: Sequence[str]) -> tuple[Unit, ...]:
     """Units by name, installed or not; raises RequorumError where there is no systemd that answers."""
     if not names:
@@ -233,7 +233,7 @@ def _fences(unit: str) -> list[_Fence]:
     return fences
 
 
-@made_of_parts
+@composite
 def fenced_by(name: str) -> str:
     """The run whose fence a unit has; empty when none does. Only reads the file: systemd took it when it was written."""
     return next((fence.run for fence in _fences(name)), "")
@@ -246,8 +246,8 @@ def _reload() -> None:
         raise RequorumError(f"systemd does not read its units again: {err}") from err
 
 
-@made_of_parts
-@within(STOP_SECONDS * 6)
+@composite
+@time_limit(STOP_SECONDS * 6)
 def fence(names: Sequence[str], run: str, *, shared: bool = False) -> tuple[Unit, ...]:
     """Keep units from starting and stop them, in this order; done twice, it changes nothing. Returns them as they were.
 
@@ -285,7 +285,7 @@ def _write_fence(unit: Unit, run: str, name: str) -> None:
     files.write_durably(path, text.encode(), 0o644)
 
 
-@made_of_parts
+@composite
 def prove_fence(name: str) -> str:
     """Try to start a fenced unit; raises RequorumError unless systemd refuses. Returns what it said."""
     with contextlib.suppress(commands.ProgramError):
@@ -297,7 +297,7 @@ def prove_fence(name: str) -> str:
     return f"{name} is {unit.active}, its condition failed" if not unit.condition else f"{name} is {unit.active}"
 
 
-@made_of_parts
+@composite
 def unfence(names: Sequence[str], runs: Sequence[str] = (), *, reload: bool = True) -> None:
     """Take the fences of some runs away, all where none is named; starts nothing. Without ``reload``, call :func:`tidy`
     later."""
@@ -305,7 +305,7 @@ def unfence(names: Sequence[str], runs: Sequence[str] = (), *, reload: bool = Tr
         _reload()
 
 
-@made_of_parts
+@composite
 def tidy(names: Sequence[str]) -> None:
     """Reload if systemd still has a fence loaded whose file is gone; until then it warns that the unit has changed."""
     loaded = [Path(path) for unit in show(names) for path in unit.drop_ins]
@@ -329,7 +329,7 @@ def _prepared(name: str) -> tuple[Path, Path]:
     return Path("/run/systemd/system") / f"{name}.d" / PREPARED, Path("/run") / f"requorum-{name}.env"
 
 
-@made_of_parts
+@composite
 def prepare(name: str) -> str:
     """Write the drop-in that names a member's fence, and the env file of :func:`release`; returns its path. It changes nothing
     while neither is there, and lasts until :func:`forget` or the next boot."""
@@ -346,7 +346,7 @@ def is_for_now(path: Path) -> bool:
     return path.parent == Path("/run") and path.name.startswith("requorum-")
 
 
-@made_of_parts
+@composite
 def release(names: Sequence[str], for_now: str = "") -> None:
     """Take the fences away; starts nothing. ``for_now`` are variables that count more than any env file, until
     :func:`forget` or the next boot."""
@@ -363,7 +363,7 @@ def release(names: Sequence[str], for_now: str = "") -> None:
         _reload()
 
 
-@made_of_parts
+@composite
 def forget(name: str) -> None:
     """Take back :func:`prepare`, and what :func:`release` set for now. A fence that is still there holds on."""
     drop_in, env = _prepared(name)
@@ -376,7 +376,7 @@ def forget(name: str) -> None:
         _reload()
 
 
-@made_of_parts
+@composite
 def settle(name: str, text: str) -> None:
     """Write the drop-in with settings of ours (none when ``text`` is empty)."""
     path = folder_of(name) / SETTINGS
@@ -389,8 +389,8 @@ def settle(name: str, text: str) -> None:
     _reload()
 
 
-@made_of_parts
-@within(STOP_SECONDS)
+@composite
+@time_limit(STOP_SECONDS)
 def start(names: Sequence[str], *, wait: bool) -> None:
     """Start units in this order. Without ``wait`` nothing is waited for: a Type=notify etcd is up with its quorum."""
     if names:
@@ -404,8 +404,8 @@ def start(names: Sequence[str], *, wait: bool) -> None:
             raise RequorumError(f"{name} could not be started: {err}", hint=f"journalctl -u {quote(name)}") from err
 
 
-@made_of_parts
-@within(STOP_SECONDS + 10)
+@composite
+@time_limit(STOP_SECONDS + 10)
 def stop(name: str) -> None:
     """Stop one unit."""
     try:
@@ -414,7 +414,7 @@ def stop(name: str) -> None:
         raise RequorumError(f"{name} does not stop: {err}") from err
 
 
-@made_of_parts
+@composite
 def log(name: str, lines: int, seconds: float = 0.0, invocation: str = "") -> str:
     """The last lines that a unit wrote to the journal, or why they cannot be read: of the last seconds, or of one start of
     it, where that is said."""
@@ -443,14 +443,14 @@ def _mark_of(name: str) -> str:
         return ""
 
 
-@made_of_parts
+@composite
 def mark(name: str) -> None:
     """Write down, until the next boot, which start of a unit was its last: whatever that one said is not of the next."""
     (unit,) = show([name])
     files.write_durably(_before(name), f"{unit.invocation}\n".encode(), 0o644)
 
 
-@made_of_parts
+@composite
 def last_words(name: str) -> str:
     """The last thing that a unit wrote to the journal since it was started last, the reason of its death before others:
     never a reason of a start before."""

@@ -12,7 +12,7 @@ from functools import partial
 
 from requorum.errors import RequorumError
 from requorum.hosts.connection import Connection, Connections
-from requorum.hosts.parallel import at_once, in_time
+from requorum.hosts.parallel import call_with_timeout, parallel_map
 from requorum.hosts.system import processes
 from requorum.procedures.model import Plan, PlanHost, PlanMember
 from requorum.procedures.shutdown import API_SERVERS, CONTROLLERS, KUBELETS
@@ -37,21 +37,21 @@ def stop_everything(plan: Plan, connections: Connections, seconds: float) -> dic
         if plan.power.hold and (host.services or host.pods):
             acts.append(("Kubernetes is not fenced", partial(stop_services.fence, connection, host, plan.run)))
         with contextlib.suppress(RequorumError, OSError):
-            in_time(writers, seconds / 4)
+            call_with_timeout(writers, seconds / 4)
         for what, act in acts:
             try:
-                in_time(act, deadline - time.monotonic())
+                call_with_timeout(act, deadline - time.monotonic())
             except (RequorumError, OSError) as err:
                 return f"{what}: {err}"
         return ""
 
-    return {host.name: why for host, why in zip(plan.hosts, at_once(stop, plan.hosts), strict=True) if why}
+    return {host.name: why for host, why in zip(plan.hosts, parallel_map(stop, plan.hosts), strict=True) if why}
 
 
 def _stop_etcd(host: Connection, plan: Plan, member: PlanMember, seconds: float) -> None:
     """systemd lets etcd's stop wait for a unit that hangs, and a leader waits for followers that are gone. Even a SIGKILL tears
     nothing while the kernel lives on; a power cut may."""
     try:
-        in_time(lambda: power.stop_member(host, plan, member), seconds)
+        call_with_timeout(lambda: power.stop_member(host, plan, member), seconds)
     except TimeoutError:
         host.call(processes.stop_holders, folders_of(member), min(seconds / 2, processes.STOP_SECONDS / 2))

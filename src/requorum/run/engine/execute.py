@@ -14,7 +14,7 @@ from typing import Any, Protocol, TypeVar
 import msgspec
 
 from requorum.errors import Locked, Refused, RequorumError, StoppedMidway, Unreachable
-from requorum.hosts.parallel import at_once, in_background
+from requorum.hosts.parallel import in_background, parallel_map
 from requorum.hosts.rpc.client import Lost
 from requorum.hosts.system import commands, files, net
 from requorum.procedures import configuration
@@ -89,7 +89,7 @@ def _interruptible(context: Context) -> Iterator[None]:
         while not finished.wait(INTERRUPT_SECONDS):
             # After the deadline, the running programs belong to the emergency stop.
             if context.interrupted() and time.monotonic() < context.deadline:
-                at_once(partial(_end_programs, context), context.members)
+                parallel_map(partial(_end_programs, context), context.members)
 
     with in_background(watch) as watcher:
         try:
@@ -165,11 +165,11 @@ def _phase(context: Context, steps: list[Step], progress: Progress) -> list[tupl
             run(step)
     elif kind.in_turn:
         for step in steps:
-            at_once(run, [step])  # in a thread, so that Ctrl-C cannot cut a journal write short
+            parallel_map(run, [step])  # in a thread, so that Ctrl-C cannot cut a journal write short
             if failures:
                 break
     else:
-        at_once(run_spaced, range(len(steps)), limit=MAX_PARALLEL_STEPS)
+        parallel_map(run_spaced, range(len(steps)), limit=MAX_PARALLEL_STEPS)
     return failures
 
 
@@ -188,7 +188,7 @@ def _keep_stopped(context: Context, phase: Phase) -> list[tuple[Step, Exception]
         return None
 
     stopped = [step for step in begun if step.kind == "stop services" and step.host not in context.journal.left_out]
-    return [(step, err) for step, err in zip(stopped, at_once(fault, stopped), strict=True) if err]
+    return [(step, err) for step, err in zip(stopped, parallel_map(fault, stopped), strict=True) if err]
 
 
 def _check_locks(context: Context, step: Step) -> None:
@@ -196,7 +196,7 @@ def _check_locks(context: Context, step: Step) -> None:
     if registry.of(step).unlocked:
         return
     members = [context.plan.member(step.member)] if step.member else context.members
-    at_once(lambda member: lock.check(context.host(member), member, context.plan.run), members)
+    parallel_map(lambda member: lock.check(context.host(member), member, context.plan.run), members)
 
 
 def _again(context: Context, act: Callable[[], T]) -> T:
@@ -262,7 +262,7 @@ def _silent_hosts(context: Context, known: Sequence[str]) -> dict[str, str]:
         return {}  # a forced shutdown has no time for this
     hosts = dict.fromkeys([*(member.host for member in context.members), *(host.name for host in context.plan.hosts)])
     names = [name for name in hosts if name not in known and name not in context.journal.left_out]
-    return {name: reason for name, reason in zip(names, at_once(why, names), strict=True) if reason}
+    return {name: reason for name, reason in zip(names, parallel_map(why, names), strict=True) if reason}
 
 
 def _rest(journal: Journal) -> str:

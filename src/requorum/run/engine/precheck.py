@@ -5,7 +5,7 @@ from pathlib import Path
 
 from requorum.etcd.binaries import Binaries
 from requorum.hosts.connection import Connections
-from requorum.hosts.parallel import at_once
+from requorum.hosts.parallel import parallel_map
 from requorum.hosts.system import member_files
 from requorum.procedures.model import Plan, PlanMember
 from requorum.run.state.journal import Journal
@@ -18,7 +18,7 @@ def check(plan: Plan, connections: Connections, programs: Binaries | None) -> No
     """Raise the error that the ``lock`` step would raise for lack of room, an immutable file, an image or etcd's programs."""
     unwritten = Journal(folder=Path("/nonexistent"), plan=plan, connections=connections)
     context = Context(journal=unwritten, connections=connections, programs=programs, ask=lambda _: False)
-    at_once(partial(_check_member, context), plan.members)
+    parallel_map(partial(_check_member, context), plan.members)
 
 
 def _check_member(context: Context, member: PlanMember) -> None:

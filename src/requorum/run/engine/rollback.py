@@ -10,7 +10,7 @@ from dataclasses import replace
 from typing import Any
 
 from requorum.errors import Locked, Refused, RequorumError, StoppedMidway, UsageError
-from requorum.hosts.parallel import at_once
+from requorum.hosts.parallel import parallel_map
 from requorum.procedures.model import Plan, PlanMember, Step, StepKind, host_of, target_of
 from requorum.run.engine import execute, hints, registry, strays
 from requorum.run.state import journal as journals
@@ -257,5 +257,5 @@ def _undo_all(
             return
         report(step, "undone")
 
-    at_once(undo, steps, limit=1 if kind.undone_in_turn else execute.MAX_PARALLEL_STEPS)
+    parallel_map(undo, steps, limit=1 if kind.undone_in_turn else execute.MAX_PARALLEL_STEPS)
     return failures

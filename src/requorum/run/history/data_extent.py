@@ -7,9 +7,9 @@ from pathlib import Path
 
 from requorum.errors import RequorumError
 from requorum.etcdfiles.faults import EtcdFileError
-from requorum.evidence.model import DbEvidence, LiveEvidence, LogEvidence, Tail
+from requorum.evidence.model import DbEvidence, LiveEvidence, LogEvidence, ReplayResult
 from requorum.evidence.ranges import count, within
-from requorum.hosts.parallel import at_once
+from requorum.hosts.parallel import parallel_map
 from requorum.hosts.system import files, processes
 from requorum.procedures.model import Plan, PlanMember, parts_of, trees_of
 from requorum.run.support.context import Context, folders_of
@@ -53,7 +53,7 @@ class Holding:
     serving: bool = False
     db: DbEvidence | None = None
     log: LogEvidence | None = None
-    tail: Tail | None = None
+    tail: ReplayResult | None = None
 
 
 def reachable(context: Context) -> list[PlanMember]:
@@ -63,7 +63,7 @@ def reachable(context: Context) -> list[PlanMember]:
 
 def current(context: Context, *, verify: bool = False) -> list[Holding]:
     """Return what each reachable member serves, or else has on disk. ``verify``: read a stopped member's db in full."""
-    return at_once(lambda member: _current(context, member, verify=verify), reachable(context))
+    return parallel_map(lambda member: _current(context, member, verify=verify), reachable(context))
 
 
 def kept(context: Context, name: str, members: Sequence[PlanMember], *, verify: bool = False) -> list[Holding]:
@@ -74,7 +74,7 @@ def kept(context: Context, name: str, members: Sequence[PlanMember], *, verify: 
         wal, _ = parts_of(member, context.plan.run, name)
         return _on_disk(context, member, data_dir, wal.kept, verify=verify, running=False)
 
-    return at_once(read, [member for member in members if locations(context, (name,), [member])])
+    return parallel_map(read, [member for member in members if locations(context, (name,), [member])])
 
 
 def locations(context: Context, names: Sequence[str], members: Sequence[PlanMember]) -> tuple[Location, ...]:
@@ -137,7 +137,7 @@ def _on_disk(
     host, in_full = context.host(member), verify and not running
     try:
         db, log, tail = host.call(data_dir_reader.read_member, data_dir, wal_dir, in_full=in_full, live=running)
-        if isinstance(tail, Tail) and tail.doubts and not in_full and not running:
+        if isinstance(tail, ReplayResult) and tail.doubts and not in_full and not running:
             db, log, tail = host.call(data_dir_reader.read_member, data_dir, wal_dir, in_full=True)
     except UNREADABLE:
         return Holding(member=member)
@@ -146,7 +146,7 @@ def _on_disk(
         holding = replace(holding, log=log, cluster_id=log.cluster_id, member_id=log.member_id)
     if not isinstance(db, DbEvidence) or not db.sound:
         return holding
-    holding = replace(holding, db=db, revision=db.revision, tail=tail if isinstance(tail, Tail) else None)
+    holding = replace(holding, db=db, revision=db.revision, tail=tail if isinstance(tail, ReplayResult) else None)
     return _with_wal(holding, db, log) if isinstance(log, LogEvidence) else holding
 
 

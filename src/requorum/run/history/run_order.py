@@ -13,7 +13,7 @@ from requorum.deployments.run_names import is_power_run
 from requorum.errors import RequorumError
 from requorum.evidence import codec
 from requorum.hosts.connection import Connection
-from requorum.hosts.parallel import at_once
+from requorum.hosts.parallel import parallel_map
 from requorum.hosts.system import files
 from requorum.procedures.model import Plan, PlanMember
 from requorum.reasons import reasons_of
@@ -138,7 +138,7 @@ def _recorded(run: str, facts: object) -> LaterRun:
 def _others(journal: Journal) -> list[_Found]:
     """Return the other runs on the hosts. One has finished if at least half of the hosts that answer and know it say so."""
     reached = [(host, member) for member in journal.plan.members if (host := journal.host_of(member))]
-    found = [run for runs in at_once(lambda at: _runs_on(*at, journal.plan.run), reached) for run in runs]
+    found = [run for runs in parallel_map(lambda at: _runs_on(*at, journal.plan.run), reached) for run in runs]
     known = Counter(copy.run for copy in found)
     finished = Counter(copy.run for copy in found if copy.finished)
     plans = {copy.run: copy.plan for copy in found if copy.plan}

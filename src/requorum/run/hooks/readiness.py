@@ -6,7 +6,7 @@ from dataclasses import dataclass
 from requorum.deployments import controlplane, settings
 from requorum.errors import RequorumError
 from requorum.hosts.connection import Connection, Connections
-from requorum.hosts.parallel import at_once
+from requorum.hosts.parallel import parallel_map
 from requorum.hosts.system import net, processes, systemd
 from requorum.procedures.model import PlanHost
 from requorum.run.state.journal import Journal
@@ -32,10 +32,10 @@ def look(journal: Journal, connections: Connections, *, need_all: bool) -> Readi
     servers = [host for host in plan.hosts if _has_server(host)]
     if not servers:
         members = [member for member in plan.started if member.host in reachable]
-        answers = at_once(lambda member: _listens(connections[member.host], member.config.endpoint), members)
+        answers = parallel_map(lambda member: _listens(connections[member.host], member.config.endpoint), members)
         return Readiness(obstacle="" if any(answers) else "no etcd member answers")
     asked = [host for host in servers if host.name in reachable]
-    answered = at_once(lambda host: _why_not_ready(connections[host.name], host), asked)
+    answered = parallel_map(lambda host: _why_not_ready(connections[host.name], host), asked)
     faults = {host.name: why for host, why in zip(asked, answered, strict=True) if why}
     ready = tuple(host.name for host in asked if host.name not in faults)
     down = {member.host for member in plan.members if member not in plan.started and not member.rejoins}

@@ -21,8 +21,8 @@ import msgspec
 from requorum import decoding, legacy
 from requorum.errors import RequorumError, UsageError
 from requorum.evidence import codec
-from requorum.hosts.connection import Connection, Connections, Here
-from requorum.hosts.parallel import at_once
+from requorum.hosts.connection import Connection, Connections, LocalConnection
+from requorum.hosts.parallel import parallel_map
 from requorum.hosts.system import append_only, files
 from requorum.procedures.effective_plan import Decision, LastLook, in_force
 from requorum.procedures.model import Plan, PlanMember, StepKind, work_of
@@ -111,7 +111,7 @@ class Journal:
                 if member and not nothing_moves_there:
                     raise
 
-        at_once(keep, [holder for holder in self.plan.members if not here_only and member in ("", holder.name)])
+        parallel_map(keep, [holder for holder in self.plan.members if not here_only and member in ("", holder.name)])
         self._take(line)
 
     def succeed(self, earlier: str, member: PlanMember) -> None:
@@ -137,7 +137,7 @@ class Journal:
             return None
         if self.connections is not None and member.host in self.connections.names():
             return self.connections[member.host]
-        return Here(member.host) if self.plan.host(member.host).address.local else None
+        return LocalConnection(member.host) if self.plan.host(member.host).address.local else None
 
     def leave_out(self, hosts: Mapping[str, str]) -> None:
         """Go on without some hosts, each with the reason; it is written down once the others are locked."""

@@ -17,9 +17,9 @@ from requorum.errors import Refused, RequorumError, UsageError
 from requorum.etcd.binaries import Binaries
 from requorum.etcdfiles import datadir
 from requorum.evidence import codec
-from requorum.evidence.model import Place, Unknown
+from requorum.evidence.model import DiskLayout, Unknown
 from requorum.hosts.connection import Connection, Connections
-from requorum.hosts.parallel import at_once
+from requorum.hosts.parallel import parallel_map
 from requorum.hosts.ssh.address import HERE
 from requorum.hosts.system import files
 from requorum.inventory.inventory import Host, Inventory
@@ -40,7 +40,7 @@ class Told:
     host: str
     fault: str = ""
     deployment: Deployment | None = None
-    place: Place | None = None
+    place: DiskLayout | None = None
     tools: Binaries | Unknown | None = None
     plan: Plan | None = None
 
@@ -54,7 +54,7 @@ def fetch(run: str, inventory: Inventory, connections: Connections, programs: st
     if not journals.is_run_name(run):
         raise UsageError(f"{run!r} is no name of a run")
     hosts = [host for host in inventory.hosts if "etcd" in host.roles]
-    answers = at_once(lambda host: _ask(host, connections[host.name], run), hosts)
+    answers = parallel_map(lambda host: _ask(host, connections[host.name], run), hosts)
     members = [told for told in answers if told is not None]
     plans = {told.host: _without_ways(told.plan) for told in members if told.plan is not None}
     if not plans:
@@ -154,7 +154,7 @@ def _its_own(plan: Plan, member: PlanMember, told: Told, programs: str) -> PlanM
     return replace(member, tools=Binaries(**named, version=member.tools.version))
 
 
-def _paths(place: Place, deployment: Deployment) -> tuple[object, ...]:
+def _paths(place: DiskLayout, deployment: Deployment) -> tuple[object, ...]:
     """Where a run acts on a member."""
     dirs = place.data_dir, place.wal_dir, place.work, place.wal_work
     return *dirs, deployment.kind, deployment.units, deployment.files[:1]
@@ -165,7 +165,9 @@ def known(inventory: Inventory, connections: Connections) -> list[dict[str, Any]
     neither ended nor was taken back)."""
     hosts = [host for host in inventory.hosts if "etcd" in host.roles]
     runs: dict[str, dict[str, Any]] = {}
-    for host, states in zip(hosts, at_once(lambda host: _runs_on(host, connections[host.name]), hosts), strict=True):
+    for host, states in zip(
+        hosts, parallel_map(lambda host: _runs_on(host, connections[host.name]), hosts), strict=True
+    ):
         for name, state in states.items():
             run = runs.setdefault(name, {"run": name, "hosts": [], "state": ""})
             run["hosts"].append(host.name)
@@ -191,11 +193,11 @@ def agreed_state(states: Sequence[str]) -> str:
     return next((state for state in states if 2 * states.count(state) > len(states)), "")
 
 
-def state_by_vote(connections: Connections, places: Sequence[tuple[str, Place]], run: str) -> str:
+def state_by_vote(connections: Connections, places: Sequence[tuple[str, DiskLayout]], run: str) -> str:
     """Return the state of a run according to most of the members at ``places``, each given with its host."""
     if not journals.is_run_name(run):
         return ""
-    return agreed_state(at_once(lambda at: state_on(connections[at[0]], Path(at[1].work, run)), places))
+    return agreed_state(parallel_map(lambda at: state_on(connections[at[0]], Path(at[1].work, run)), places))
 
 
 def is_over(connections: Connections, members: Sequence[PlanMember], run: str) -> bool:
@@ -221,7 +223,7 @@ def state_on(connection: Connection, folder: Path) -> str:
 def members_on(hosts: Sequence[Host], connections: Connections) -> list[Told]:
     """Ask the etcd hosts among ``hosts`` where their members are."""
     wanted = [host for host in hosts if "etcd" in host.roles]
-    return [told for told in at_once(lambda host: _member_on(host, connections[host.name]), wanted) if told]
+    return [told for told in parallel_map(lambda host: _member_on(host, connections[host.name]), wanted) if told]
 
 
 def _member_on(host: Host, connection: Connection) -> Told | None:

@@ -8,9 +8,9 @@ from typing import Any
 
 from requorum.deployments import kubelet, parked_manifests
 from requorum.errors import RequorumError
-from requorum.evidence.model import MemberEvidence, Place, Survey
+from requorum.evidence.model import DiskLayout, MemberEvidence, Survey
 from requorum.hosts.connection import Connection, Connections
-from requorum.hosts.parallel import at_once
+from requorum.hosts.parallel import parallel_map
 from requorum.hosts.system import commands, files, image_pins
 from requorum.run.state import journal, lock, takeover
 
@@ -74,7 +74,7 @@ class Standing:
         return self.state in (journal.FINISHED, journal.ROLLED_BACK)
 
 
-def places(survey: Survey) -> list[tuple[str, Place]]:
+def places(survey: Survey) -> list[tuple[str, DiskLayout]]:
     """Return the host and the directories of each member that could be inspected."""
     return [(member.host, member.layout) for member in survey.members if member.layout]
 
@@ -97,13 +97,13 @@ def fences(survey: Survey) -> list[Fence]:
     ]
 
 
-def locks(connections: Connections, members: Sequence[tuple[str, Place]]) -> list[Lock]:
+def locks(connections: Connections, members: Sequence[tuple[str, DiskLayout]]) -> list[Lock]:
     """Return the locks of these members."""
-    found = at_once(lambda member: _lock(connections[member[0]], member[1]), members)
+    found = parallel_map(lambda member: _lock(connections[member[0]], member[1]), members)
     return [held for held in found if held]
 
 
-def _lock(connection: Connection, place: Place) -> Lock | None:
+def _lock(connection: Connection, place: DiskLayout) -> Lock | None:
     path = Path(place.work, "lock.json")
     try:
         held: dict[str, Any] = lock.read_at(connection, path)
@@ -121,17 +121,17 @@ def _lock(connection: Connection, place: Place) -> Lock | None:
         return Lock(host=connection.name, path=str(path), fault=str(err))
 
 
-def standing(connections: Connections, members: Sequence[tuple[str, Place]], run: str, *, of: int) -> Standing:
+def standing(connections: Connections, members: Sequence[tuple[str, DiskLayout]], run: str, *, of: int) -> Standing:
     """Ask ``members`` about a run. ``of`` is the number of members in all, including those that do not answer."""
 
-    def state_at(member: tuple[str, Place]) -> str | None:
+    def state_at(member: tuple[str, DiskLayout]) -> str | None:
         connection, folder = connections[member[0]], Path(member[1].work, run)
         with contextlib.suppress(RequorumError, OSError):
             if not journal.is_run_name(run) or not connection.call(files.there, folder / "plan.json"):
                 return None
         return takeover.state_on(connection, folder)
 
-    answers = at_once(state_at, members)
+    answers = parallel_map(state_at, members)
     states = [state for state in answers if state is not None]
     # A member that missed the end reports an earlier state, so the furthest state that half of them report counts.
     furthest = (journal.ROLLED_BACK, journal.ROLLING_BACK, journal.FINISHED)
@@ -143,12 +143,12 @@ def standing(connections: Connections, members: Sequence[tuple[str, Place]], run
     )
 
 
-def work_dirs(place: Place) -> list[Path]:
+def work_dirs(place: DiskLayout) -> list[Path]:
     """Return the directories in which runs keep a member's files: one on each of its file systems."""
     return [Path(path) for path in dict.fromkeys((place.work, place.snap_work, place.wal_work)) if path]
 
 
-def run_entries(connection: Connection, place: Place, configs: Sequence[str]) -> dict[str, list[Entry]]:
+def run_entries(connection: Connection, place: DiskLayout, configs: Sequence[str]) -> dict[str, list[Entry]]:
     """Return what each run's directories hold, and the originals that it keeps of the configuration files ``configs``.
 
     Files that belong to no run are listed under the empty name.

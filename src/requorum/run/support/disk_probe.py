@@ -3,7 +3,7 @@
 from pathlib import Path
 
 from requorum.errors import RequorumError
-from requorum.hosts.connection import Here
+from requorum.hosts.connection import LocalConnection
 from requorum.hosts.system import files, member_files
 from requorum.procedures.model import PlanMember
 from requorum.run.support.context import Context, parts
@@ -45,7 +45,7 @@ def room_for(context: Context, member: PlanMember) -> int:
         return member.place.used + START_BYTES
     if plan.source is None or not plan.source.db:
         return START_BYTES
-    owner = context.connections[plan.source.host] if plan.source.host else Here()
+    owner = context.connections[plan.source.host] if plan.source.host else LocalConnection()
     gone = plan.source.host in context.journal.left_out
     db = member.place.used if gone else owner.call(files.size_of, plan.source.db)
     return room_to_build(db) if member.name == plan.source_on else db + LOG_BYTES + START_BYTES

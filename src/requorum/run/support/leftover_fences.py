@@ -7,7 +7,7 @@ from pathlib import Path
 from requorum.deployments import controlplane
 from requorum.deployments.run_names import is_power_run
 from requorum.errors import RequorumError
-from requorum.evidence.model import ControlPod, Place, Service, Survey
+from requorum.evidence.model import ControlPod, DiskLayout, Service, Survey
 from requorum.hosts.connection import Connection, Connections
 from requorum.hosts.system import systemd
 from requorum.run.state import journal, lock, takeover, traces
@@ -16,7 +16,7 @@ from requorum.survey import gather
 IsFinished = Callable[[str], bool]
 
 
-def finished_on(connections: Connections, places: Sequence[tuple[str, Place]]) -> IsFinished:
+def finished_on(connections: Connections, places: Sequence[tuple[str, DiskLayout]]) -> IsFinished:
     """Return a test of whether a recovery or replacement has finished, according to most of the members at ``places``.
 
     A run of another cluster on the same hosts is unknown to them, so its fences are never taken for leftovers.
@@ -52,7 +52,7 @@ def release(connection: Connection, is_finished: IsFinished) -> list[str]:
     return [*(service.unit.removesuffix(".service") for service in services), *(pod.program for pod in pods)]
 
 
-def stale_lock(connection: Connection, place: Place, is_finished: IsFinished) -> str:
+def stale_lock(connection: Connection, place: DiskLayout, is_finished: IsFinished) -> str:
     """Return the finished run that still holds a member's lock, or an empty string."""
     run = ""
     with contextlib.suppress(RequorumError):  # whoever needs an unreadable lock reports it

@@ -8,8 +8,8 @@ from collections.abc import Sequence
 
 from requorum.errors import Refused, RequorumError
 from requorum.evidence.model import LiveEvidence, Peer
-from requorum.hosts.connection import Connection, Here
-from requorum.hosts.parallel import at_once
+from requorum.hosts.connection import Connection, LocalConnection
+from requorum.hosts.parallel import parallel_map
 from requorum.procedures.model import Plan, PlanMember
 from requorum.run.support.context import Context
 from requorum.survey.member import health, status
@@ -30,7 +30,7 @@ def refuse_living(context: Context, members: Sequence[PlanMember], changed: str 
     """
     if context.plan.kind == "replace member" or context.plan.switches or context.data_moved or not members:
         return
-    answers = at_once(lambda member: _leads(context, member), members)
+    answers = parallel_map(lambda member: _leads(context, member), members)
     alive = [member.name for member, answer in zip(members, answers, strict=True) if answer]
     if alive:
         begun = bool(changed)
@@ -50,7 +50,7 @@ def answering(context: Context, members: Sequence[PlanMember]) -> str:
     away = {*context.journal.absent, *context.journal.left_out, *(member.host for member in members)}
     others = [context.host(member) for member in context.plan.members if member.host not in away]
     urls = [url for member in members for url in (member.config.endpoint, *member.config.peer_urls)]
-    tried = [(host, url) for url in urls for host in (others or [Here()])]
+    tried = [(host, url) for url in urls for host in (others or [LocalConnection()])]
     found = _answers(tried)
     return next((url for (_, url), answered in zip(tried, found, strict=True) if answered), "")
 
@@ -83,7 +83,7 @@ def _answers(tried: Sequence[tuple[Connection, str]]) -> list[bool]:
         probed.add(url)
         return answered
 
-    found = at_once(lambda pair: probe(*pair), tried)
+    found = parallel_map(lambda pair: probe(*pair), tried)
     if url := min(failures.keys() - probed, default=""):
         raise RequorumError(f"cannot tell whether {url} answers: {failures[url]}", hint="rerun the command")
     return found

@@ -10,7 +10,7 @@ from pathlib import Path
 from requorum.etcdfiles import datadir
 from requorum.hosts.connection import Connection, Connections
 from requorum.hosts.location import location
-from requorum.hosts.parallel import at_once
+from requorum.hosts.parallel import parallel_map
 from requorum.procedures.model import Plan
 from requorum.run.support.context import Context
 from requorum.shellwords import quote
@@ -105,5 +105,5 @@ def for_survey(context: Context) -> Connections:
             dirs=[path for layout in layouts for path in (layout.snap_dir, layout.wal_dir)],
         )
 
-    readers = at_once(copy, [host for host in plan.without_python if host not in context.journal.left_out])
+    readers = parallel_map(copy, [host for host in plan.without_python if host not in context.journal.left_out])
     return Mirrored(context.connections, {mirror.name: mirror for mirror in readers if isinstance(mirror, Mirror)})

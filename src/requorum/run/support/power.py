@@ -12,7 +12,7 @@ from requorum.deployments.systemd.manual_commands import systemctl
 from requorum.errors import RequorumError
 from requorum.hosts import machine
 from requorum.hosts.connection import Connection
-from requorum.hosts.parallel import at_once, in_time
+from requorum.hosts.parallel import call_with_timeout, parallel_map
 from requorum.hosts.system import commands, processes, systemd
 from requorum.kubernetes.kubectl import Kubectl
 from requorum.procedures.model import Plan, PlanHost, PlanMember
@@ -62,12 +62,12 @@ def optional(context: Context, omitted: Reason, act: Callable[[], Outcome], shar
     try:
         if (seconds := share * spare(context)) < 1:
             return add_warnings(Outcome(), replace(omitted, text=f"{omitted.text}: there was no time"))
-        return in_time(act, seconds)
+        return call_with_timeout(act, seconds)
     except (RequorumError, OSError) as err:
         if not context.plan.power.force or context.interrupted():
             raise
         if isinstance(err, TimeoutError):
-            at_once(lambda member: _end_programs(context.host(member)), context.members)
+            parallel_map(lambda member: _end_programs(context.host(member)), context.members)
         return add_warnings(Outcome(), replace(omitted, text=f"{omitted.text}: {err}"))
 
 
@@ -111,14 +111,14 @@ def stop_programs(connection: Connection, host: PlanHost, names: Sequence[str]) 
         probes.cancel_timer(connection)
         connection.call(systemd.stop, kubelet.UNIT)
         controlplane.stop(connection, pods, names, GRACE_SECONDS)
-    at_once(lambda service: _stop_unit(connection, service.unit), services)
+    parallel_map(lambda service: _stop_unit(connection, service.unit), services)
     return Outcome(done=(*(pod.program for pod in pods), *(service.unit for service in services)))
 
 
 def _stop_unit(connection: Connection, unit: str) -> None:
     try:
         grace = GRACE_SECONDS if unit.removesuffix(".service") in API_SERVERS else math.inf
-        in_time(lambda: connection.call(systemd.stop, unit), grace)
+        call_with_timeout(lambda: connection.call(systemd.stop, unit), grace)
     except TimeoutError:
         machine.output(connection, "systemctl", "kill", "--signal=KILL", unit)
         connection.call(systemd.stop, unit)

@@ -11,7 +11,7 @@ from collections.abc import Callable, Sequence
 
 from requorum.errors import RequorumError
 from requorum.etcdfiles.replay.alignment import ENOUGH
-from requorum.evidence.model import DbEvidence, Footing, Fork, LogEvidence, MemberEvidence, Piece
+from requorum.evidence.model import DbEvidence, Fork, LogEvidence, MemberEvidence, WalAlignment, WalSlice
 from requorum.evidence.timelines import fork_of
 from requorum.hosts.connection import Connection
 from requorum.survey.compare import merge
@@ -50,7 +50,7 @@ def _placed(
         return member
     other, log = max(longer, key=lambda pair: pair[1].last)
     first = _unbroken_from(log, max(db.alignment.index - 4 * ENOUGH, 1))
-    piece = Piece(member=other.name, first=first, last=log.last_index, why="")
+    piece = WalSlice(member=other.name, first=first, last=log.last_index, why="")
     try:
         brought = merge.brought([piece], lambda _: (connection_of(other), log.wal_dir), merge.MOST_BROUGHT)
         if brought is None:
@@ -58,7 +58,7 @@ def _placed(
         tied = connection_of(member).call(data_dir.tied_to, db.path, brought, begins_empty=log.restored_at == 0)
     except RequorumError:
         return member
-    if not isinstance(tied, Footing) or tied.kind not in ("moved", "unclear"):
+    if not isinstance(tied, WalAlignment) or tied.kind not in ("moved", "unclear"):
         return member
     tied = dataclasses.replace(tied, why=f"by {other.name}'s log: {tied.why}")
     return dataclasses.replace(member, db=dataclasses.replace(db, footing=tied, applied_index=tied.index))

@@ -16,19 +16,19 @@ from requorum.evidence.model import (
     NOTHING,
     Comparison,
     DbEvidence,
-    Footing,
     Fork,
     LogEvidence,
     MemberEvidence,
-    Piece,
+    MemberValue,
+    ReplayResult,
     SnapshotEvidence,
-    Stand,
-    Tail,
     Unknown,
+    WalAlignment,
+    WalSlice,
 )
 from requorum.evidence.ranges import count, within
 from requorum.evidence.timelines import applied_alike, founded, of_one_log, restored_with
-from requorum.hosts.connection import Connection, Here
+from requorum.hosts.connection import Connection, LocalConnection
 from requorum.survey.compare import merge
 from requorum.survey.readers import data_dir
 
@@ -42,7 +42,7 @@ def compare(
     members: Sequence[MemberEvidence],
     connection_of: Callable[[MemberEvidence], Connection],
     snapshots: Sequence[SnapshotEvidence] = (),
-    host_of: Callable[[SnapshotEvidence], Connection] = lambda _: Here(),
+    host_of: Callable[[SnapshotEvidence], Connection] = lambda _: LocalConnection(),
     *,
     in_full: bool = True,
 ) -> tuple[Comparison, ...]:
@@ -150,14 +150,14 @@ def _held_against_logs(
         )
     except RequorumError:
         told, tied = UNTOLD, None
-    if isinstance(tied, Footing) and tied.kind in ("moved", "unclear"):
+    if isinstance(tied, WalAlignment) and tied.kind in ("moved", "unclear"):
         # Without a log beside it nothing has told yet that its index is not where its data ends.
         db = dataclasses.replace(db, footing=tied, applied_index=tied.index)
     if told.why and (footing in ("records", "start") or 2 * told.foreign < told.records):
-        db = dataclasses.replace(db, footing=Footing(kind="altered", index=db.consistent_index, why=told.why))
+        db = dataclasses.replace(db, footing=WalAlignment(kind="altered", index=db.consistent_index, why=told.why))
     elif log is not None and told.beyond and told.records and not told.why:
         why = f"{told.beyond} of its revisions come on top of all that the log beside it wrote"
-        tied = Footing(kind="unclear", index=log.last_index + told.beyond, why=why)
+        tied = WalAlignment(kind="unclear", index=log.last_index + told.beyond, why=why)
         db = dataclasses.replace(db, footing=tied, applied_index=tied.index)
         member = dataclasses.replace(
             member, tail=Unknown(code="undetermined", unknown="the data of the db goes beyond the log")
@@ -190,7 +190,7 @@ def _of_another(
                 best, log, furthest = other, other.wal, shared
     if best is None or log is None:
         return (), 0
-    piece = Piece(member=best.name, first=1, last=_reach(log), why="")
+    piece = WalSlice(member=best.name, first=1, last=_reach(log), why="")
     brought = merge.brought([piece], lambda _: (connection_of(best), log.wal_dir), merge.MOST_BROUGHT)
     return (brought, furthest) if brought is not None else ((), 0)
 
@@ -311,7 +311,7 @@ def _compared(member: MemberEvidence, other: MemberEvidence | SnapshotEvidence, 
     if pair is None:
         return None
     revision, mine, its = pair
-    stands = (Stand(member=member.name, value=mine), Stand(member=other.name, value=its))
+    stands = (MemberValue(member=member.name, value=mine), MemberValue(member=other.name, value=its))
     return Comparison.records(revision, stands)
 
 
@@ -348,7 +348,7 @@ def _by_remnants(
 
 def _stands(
     dbs: Mapping[str, DbEvidence], known: Mapping[str, Mapping[int, _State]], revision: int, compacted: int
-) -> tuple[Stand, ...]:
+) -> tuple[MemberValue, ...]:
     """What was live at the compaction and all that was written since, of each member that can tell; only what is live at
     the revision where one of them cannot tell any more what was at the compaction: all must be asked the same."""
     there = {
@@ -358,7 +358,7 @@ def _stands(
     }
     in_depth = all(states[compacted] is not None for states in there.values())
     return tuple(
-        Stand(member=name, value=_value(states[compacted] if in_depth else None, states[revision]))
+        MemberValue(member=name, value=_value(states[compacted] if in_depth else None, states[revision]))
         for name, states in there.items()
     )
 
@@ -394,7 +394,7 @@ def _revisions(members: Sequence[MemberEvidence]) -> list[Comparison]:
 
 
 def _revision_after(
-    members: Sequence[MemberEvidence], index: int, those: Sequence[tuple[str, DbEvidence, Tail]]
+    members: Sequence[MemberEvidence], index: int, those: Sequence[tuple[str, DbEvidence, ReplayResult]]
 ) -> Comparison:
     term = max(_term(member, index) for member in members)
     agreeing = {
@@ -403,7 +403,7 @@ def _revision_after(
     return Comparison.revisions(
         index,
         tuple(
-            Stand(member=name, value=str(db.revision + count(within(tail.writes, 0, index))))
+            MemberValue(member=name, value=str(db.revision + count(within(tail.writes, 0, index))))
             for name, db, tail in those
             if name in agreeing and tail.from_index <= index <= tail.to_index
         ),

@@ -18,7 +18,7 @@ from requorum.evidence.model import (
     DbEvidence,
     Fork,
     MemberEvidence,
-    Stand,
+    MemberValue,
 )
 from requorum.evidence.timelines import of_one_log
 from requorum.hosts.connection import Connection
@@ -112,7 +112,7 @@ def _held_against(
     """Up to which revision a db holds what another still has of its time, and whether it holds all of it. ``remnants_of`` gives
     that for a revision and a key, and whether it is all that lived then."""
     key, names = secrets.token_hex(32), (member.name, other.name)
-    same = tuple(Stand(member=name, value="the same") for name in names)
+    same = tuple(MemberValue(member=name, value="the same") for name in names)
     unknown = [Comparison(kind="not-compared", what=NOT_COMPARED, stands=same)]
     if not here.has_python:
         return unknown
@@ -128,7 +128,7 @@ def _held_against(
     if matched.one_history:
         return told
     held = (matched.kept, matched.kept + matched.missing + matched.alone)
-    stands = tuple(Stand(member=name, value=str(value)) for name, value in zip(names, held, strict=True))
+    stands = tuple(MemberValue(member=name, value=str(value)) for name, value in zip(names, held, strict=True))
     return [*told, Comparison.records(db.revision, stands)]
 
 

@@ -14,13 +14,13 @@ from requorum.evidence.merge_plan import Route
 from requorum.evidence.model import (
     DbEvidence,
     Fork,
+    IndexRange,
     LogEvidence,
     MemberEvidence,
     MergedLog,
-    Piece,
-    Run,
-    Tail,
+    ReplayResult,
     Unknown,
+    WalSlice,
 )
 from requorum.evidence.ranges import count, minus, union, within
 from requorum.hosts.connection import Connection
@@ -36,7 +36,7 @@ MOST_BROUGHT = 6 * (64 << 20)
 """Bytes: a larger log is not brought to the host of a db that its own does not tell of. etcd keeps five WAL files of 64 MB
 (``--max-wals``) and the one that it writes: one that reaches back to the first entry is rarely larger."""
 
-Where = Callable[[str], tuple[Connection, str]]
+WalLocator = Callable[[str], tuple[Connection, str]]
 """The host of a member, by the member's name, and its WAL dir there."""
 
 
@@ -73,7 +73,7 @@ def merge(
     return tuple(found)
 
 
-def fetch(pieces: Iterable[Piece], where: Where) -> Iterator[tuple[bytes, ...]]:
+def fetch(pieces: Iterable[WalSlice], where: WalLocator) -> Iterator[tuple[bytes, ...]]:
     """The entries of some pieces, encoded, a few megabytes at a time. Raises RequorumError when one cannot be had."""
     for piece in pieces:
         host, wal_dir = where(piece.member)
@@ -90,7 +90,7 @@ def fetch(pieces: Iterable[Piece], where: Where) -> Iterator[tuple[bytes, ...]]:
             first += len(some)
 
 
-def brought(pieces: Iterable[Piece], where: Where, most: int) -> tuple[bytes, ...] | None:
+def brought(pieces: Iterable[WalSlice], where: WalLocator, most: int) -> tuple[bytes, ...] | None:
     """The entries of some pieces, encoded; None where they are more than ``most`` bytes. Raises RequorumError when one cannot be
     had."""
     found: list[bytes] = []
@@ -107,7 +107,7 @@ def _named(members: Sequence[MemberEvidence], name: str) -> MemberEvidence:
     return next(member for member in members if member.name == name)
 
 
-def _exact(route: Route, members: Sequence[MemberEvidence], where: Where) -> Tail | None:
+def _exact(route: Route, members: Sequence[MemberEvidence], where: WalLocator) -> ReplayResult | None:
     """A simulated replay where the base lies; None where that cannot be done."""
     base = route.base or _named(members, route.follows)
     if route.base is not None and not (base.readable_db and base.readable_db.status):
@@ -127,7 +127,7 @@ def _exact(route: Route, members: Sequence[MemberEvidence], where: Where) -> Tai
     return None if isinstance(tail, Unknown) or tail.to_index != route.to_index else tail
 
 
-def _expect(route: Route, where: Where) -> None:
+def _expect(route: Route, where: WalLocator) -> None:
     """Let the db that a route begins with be read in full with the replay in mind, should that come."""
     elsewhere = [piece for piece in route.pieces if route.base is not None and piece.member != route.base.name]
     if route.base is None or not elsewhere or route.base.readable_db is None:
@@ -138,17 +138,19 @@ def _expect(route: Route, where: Where) -> None:
             host.call(data_dir.expect_replay, route.base.readable_db.path, entries)
 
 
-def _bound(route: Route, members: Sequence[MemberEvidence]) -> Tail:
+def _bound(route: Route, members: Sequence[MemberEvidence]) -> ReplayResult:
     """Every entry that may be a write is counted as one."""
     writes = union()
     for piece in route.pieces:
         log = _named(members, piece.member).log
         assert isinstance(log, LogEvidence)
         told = within(log.possible_writes, piece.first, piece.last)
-        untold = within([Run(first=piece.first, last=piece.last)], piece.first, min(piece.last, log.classified_above))
+        untold = within(
+            [IndexRange(first=piece.first, last=piece.last)], piece.first, min(piece.last, log.classified_above)
+        )
         writes = union(writes, told, minus(untold, told))
     base = route.base.db if route.base is not None else None
-    return Tail(
+    return ReplayResult(
         from_index=route.from_index,
         to_index=route.to_index,
         to_term=route.to_term,

@@ -16,12 +16,12 @@ from requorum.survey.readers import data_dir
 
 PARTS = 16
 """Into so many parts a range that differs is cut at a time."""
-Where = Callable[[MemberEvidence], Connection]
+ConnectionOf = Callable[[MemberEvidence], Connection]
 Range = tuple[int, int]
 _Sums = dict[str, tuple[int | None, ...]]
 
 
-def forks(members: Sequence[MemberEvidence], connection_of: Where) -> tuple[Fork, ...]:
+def forks(members: Sequence[MemberEvidence], connection_of: ConnectionOf) -> tuple[Fork, ...]:
     """Where the histories of the members of each cluster part, under the same index and term."""
     clusters = sorted({member.wal.cluster_id for member in members if member.wal})
     found: list[Fork] = []
@@ -33,7 +33,7 @@ def forks(members: Sequence[MemberEvidence], connection_of: Where) -> tuple[Fork
     return tuple(found)
 
 
-def _forks(group: Sequence[MemberEvidence], connection_of: Where) -> list[Fork]:
+def _forks(group: Sequence[MemberEvidence], connection_of: ConnectionOf) -> list[Fork]:
     if len(group) < 2:
         return []
     for first, last, term, holders in _shared(group):
@@ -70,7 +70,7 @@ def _log(member: MemberEvidence) -> LogEvidence:
     return member.wal
 
 
-def _sums(holders: Sequence[MemberEvidence], ranges: Sequence[Range], connection_of: Where) -> _Sums:
+def _sums(holders: Sequence[MemberEvidence], ranges: Sequence[Range], connection_of: ConnectionOf) -> _Sums:
     out: _Sums = {}
     for member in holders:
         try:
@@ -80,12 +80,12 @@ def _sums(holders: Sequence[MemberEvidence], ranges: Sequence[Range], connection
     return out
 
 
-def _differ(holders: Sequence[MemberEvidence], where: Range, connection_of: Where) -> bool:
+def _differ(holders: Sequence[MemberEvidence], where: Range, connection_of: ConnectionOf) -> bool:
     sums = {values[0] for values in _sums(holders, [where], connection_of).values()} - {None}
     return len(sums) > 1
 
 
-def _first(holders: Sequence[MemberEvidence], where: Range, term: int, connection_of: Where) -> Fork:
+def _first(holders: Sequence[MemberEvidence], where: Range, term: int, connection_of: ConnectionOf) -> Fork:
     """The first entry in a range that is not the same on all its holders, and who holds what of it."""
     ranges, fork = [where], Fork(index=where[0], term=term, groups=())
     while True:

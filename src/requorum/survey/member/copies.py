@@ -188,7 +188,7 @@ class Mirror:
     def call(self, function: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
         """Run a reader here, on the copies. Its result and its errors name the host's paths."""
         reads = function.__module__ in _READERS or function is commands.stamp_of
-        if not reads or timeouts.is_made_of_parts(function):
+        if not reads or timeouts.is_composite(function):
             return self.host.call(function, *args, **kwargs)
         try:
             result: T = _mapped(function(*_mapped(args, self._to_copy), **kwargs), self._to_host)

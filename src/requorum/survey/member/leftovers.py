@@ -9,7 +9,7 @@ from functools import partial
 from requorum.deployments.values import Deployment
 from requorum.errors import RequorumError
 from requorum.etcdfiles.datadir import Layout
-from requorum.evidence.leftovers import DB, RECEIVED_DB, Around, FoundFile, FoundFolder
+from requorum.evidence.leftovers import DB, RECEIVED_DB, FoundFile, FoundFolder, Leftovers
 from requorum.evidence.model import (
     DbEvidence,
     LogEvidence,
@@ -32,7 +32,7 @@ def look(
     running: ProcessEvidence,
     deployment: Deployment | None,
     others: Sequence[str],
-) -> Around | Unknown:
+) -> Leftovers | Unknown:
     """Look around one member on its host, in one call."""
     if not connection.has_python:
         return Unknown(code="no-python", unknown="there is no Python on its host to look around with")
@@ -59,7 +59,7 @@ def without_each_other(members: Sequence[MemberEvidence]) -> list[MemberEvidence
     out = []
     for member in members:
         found = member.around
-        if isinstance(found, Around):
+        if isinstance(found, Leftovers):
             left = tuple(folder for folder in found.folders if (member.host, folder.path) not in own)
             member = replace(member, around=replace(found, folders=left))
         out.append(member)
@@ -118,7 +118,7 @@ def _read(connection: Connection, path: str, host: str, *, in_full: bool) -> Sna
     return SnapshotEvidence(path=path, host=host, db=read.db, found=True)
 
 
-def _dbs(found: Around) -> "list[FoundFile | FoundFolder]":
+def _dbs(found: Leftovers) -> "list[FoundFile | FoundFolder]":
     return [
         *(file for file in found.files if file.kind in (DB, RECEIVED_DB)),
         *(folder for folder in found.folders if folder.db),

@@ -26,7 +26,15 @@ from requorum.etcdfiles.faults import EtcdFileError
 from requorum.etcdfiles.mvcc import dbfile, users
 from requorum.etcdfiles.replay import simulate
 from requorum.etcdfiles.wal import waldir
-from requorum.evidence.model import Checked, DbEvidence, LogEvidence, Place, SnapshotEvidence, Tail, Unknown
+from requorum.evidence.model import (
+    DbEvidence,
+    DbStatus,
+    DiskLayout,
+    LogEvidence,
+    ReplayResult,
+    SnapshotEvidence,
+    Unknown,
+)
 from requorum.hosts.shell import connection
 from requorum.hosts.shell.connection import Shell
 from requorum.hosts.system import commands, files, mounts
@@ -54,7 +62,7 @@ def read_member(
     inner: str = "member",
     key: bytes = b"",
     live: bool = False,
-) -> tuple[DbEvidence | Unknown, LogEvidence | Unknown, Tail | Unknown]:
+) -> tuple[DbEvidence | Unknown, LogEvidence | Unknown, ReplayResult | Unknown]:
     """As :func:`requorum.survey.readers.data_dir.read_member`, but the replay of the tail is a bound, as in a quick survey."""
     there = datadir.layout_of(data_dir, wal_dir, inner)
     work = Path(tempfile.mkdtemp(prefix="requorum-read-"))
@@ -77,7 +85,7 @@ def read_member(
     return db, log, tail
 
 
-def _tail(db: DbEvidence | Unknown, log: LogEvidence | Unknown) -> Tail | Unknown:
+def _tail(db: DbEvidence | Unknown, log: LogEvidence | Unknown) -> ReplayResult | Unknown:
     """Return what the fetched log adds to the db, counting every entry that may be a write as one."""
     if not isinstance(db, DbEvidence) or not db.sound or not isinstance(log, LogEvidence):
         return Unknown(code="undetermined", unknown="the db or the log cannot be read")
@@ -91,7 +99,7 @@ def _tail(db: DbEvidence | Unknown, log: LogEvidence | Unknown) -> Tail | Unknow
     if len(whole) < len(entries):
         return Unknown(code="undetermined", unknown="the log does not reach back to the db")
     writes = simulate.count_at_most(whole)
-    return Tail(
+    return ReplayResult(
         from_index=start,
         to_index=start + len(whole),
         to_term=whole[-1].term if whole else db.term,
@@ -240,7 +248,7 @@ def _checked(host: Shell, db: DbEvidence) -> DbEvidence:
         status = _status(host, db.path)
     except (RequorumError, commands.ProgramError, ValueError, KeyError) as err:
         return dataclasses.replace(db, checked=Unknown(code="failed", unknown=f"etcdutl could not read it: {err}"))
-    checked = Checked(
+    checked = DbStatus(
         hash=f"{int(status['hash']):x}",
         revision=int(status["revision"]),
         total_keys=int(status["totalKey"]),
@@ -287,7 +295,7 @@ _FSTAB_IF_EMPTY = (
 )
 
 
-def read_place(host: Shell, layout: Layout) -> Place | Unknown:
+def read_place(host: Shell, layout: Layout) -> DiskLayout | Unknown:
     """As :func:`requorum.survey.readers.disk_layout.read_place`."""
     named = [layout.data_dir, os.path.dirname(layout.snap_dir), layout.snap_dir, layout.wal_dir]
     try:
@@ -346,7 +354,7 @@ def register() -> None:
         wal_reader.entries: entries,
         data_dir_reader.sums: sums,
     }
-    connection.THERE.update(ours)
+    connection.SHELL_FALLBACKS.update(ours)
 
 
 def _facts(host: Shell, path: str) -> dbfile.DbFacts:

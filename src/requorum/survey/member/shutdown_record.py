@@ -8,9 +8,9 @@ import msgspec
 
 from requorum import decoding
 from requorum.errors import RequorumError, Unreachable
-from requorum.evidence.model import MemberConfig, MemberEvidence, Place, Unknown
+from requorum.evidence.model import DiskLayout, MemberConfig, MemberEvidence, Unknown
 from requorum.evidence.shutdown_record import PowerOff
-from requorum.hosts.connection import Connection, Here
+from requorum.hosts.connection import Connection, LocalConnection
 from requorum.hosts.system import files
 from requorum.state import key_of, state_folder
 from requorum.survey.readers import causes
@@ -18,10 +18,10 @@ from requorum.survey.readers import causes
 NAME = "power-off.json"
 
 
-def _copies(host: Connection, place: Place, config: MemberConfig) -> list[tuple[Connection, Path]]:
+def _copies(host: Connection, place: DiskLayout, config: MemberConfig) -> list[tuple[Connection, Path]]:
     """The operator's copy is found by the member's configuration: a disk that was swapped tells another cluster id."""
     here = state_folder() / "power-off" / f"{key_of(config.name, config.data_dir, *config.peer_urls)}.json"
-    return [(host, Path(place.work) / NAME), (Here(), here)]
+    return [(host, Path(place.work) / NAME), (LocalConnection(), here)]
 
 
 def with_certificates(host: Connection, member: MemberEvidence) -> MemberEvidence:
@@ -51,13 +51,13 @@ def write(host: Connection, path: Path, certificate: PowerOff) -> None:
     host.call(files.write_durably, path, msgspec.json.format(msgspec.json.encode(certificate), indent=1) + b"\n")
 
 
-def keep(host: Connection, place: Place, config: MemberConfig, certificate: PowerOff) -> None:
+def keep(host: Connection, place: DiskLayout, config: MemberConfig, certificate: PowerOff) -> None:
     """Both copies of a member; raises OSError."""
     for copy in _copies(host, place, config):
         write(*copy, certificate)
 
 
-def close(host: Connection, place: Place, config: MemberConfig, run: str, *, again: bool = False) -> None:
+def close(host: Connection, place: DiskLayout, config: MemberConfig, run: str, *, again: bool = False) -> None:
     """Write into a member's copies that a run has brought the cluster back; ``again``: also where another has said so. One
     that stays open only makes later claims weaker."""
     for copy in _copies(host, place, config):
@@ -66,7 +66,7 @@ def close(host: Connection, place: Place, config: MemberConfig, run: str, *, aga
                 write(*copy, replace(certificate, closed_by=run))
 
 
-def reopen(host: Connection, place: Place, config: MemberConfig, run: str) -> None:
+def reopen(host: Connection, place: DiskLayout, config: MemberConfig, run: str) -> None:
     """Undo :func:`close`: the run was rolled back, so the disks are those again that the certificate is about."""
     for copy in _copies(host, place, config):
         if isinstance(certificate := _read(*copy), PowerOff) and certificate.closed_by == run:

@@ -13,7 +13,7 @@ from requorum.etcd import metrics
 from requorum.etcd.binaries import Binaries
 from requorum.evidence.model import DbEvidence, LiveEvidence, LogEvidence, MemberEvidence, Peer, Unknown
 from requorum.hosts.connection import Connection
-from requorum.hosts.parallel import at_once
+from requorum.hosts.parallel import parallel_map
 from requorum.hosts.system import commands, net
 from requorum.survey.member import health
 from requorum.survey.member.endpoint import Denied, Endpoint
@@ -178,7 +178,7 @@ def hashed(
     if len(asked) < 2:
         return list(members)
     revision = min(member.status.revision for member in asked if member.status)
-    results = at_once(lambda member: _with_hash(connection_of(member), member, revision), asked)
+    results = parallel_map(lambda member: _with_hash(connection_of(member), member, revision), asked)
     return [replace(member, live=results[asked.index(member)]) if member in asked else member for member in members]
 
 

@@ -17,7 +17,7 @@ from requorum.etcdfiles.wal.waldir import Log
 from requorum.survey.readers import cache
 
 
-def applied_index(facts: DbFacts, log: Log, verified: Verified | None, tied: alignment.Footing | None) -> int:
+def applied_index(facts: DbFacts, log: Log, verified: Verified | None, tied: alignment.WalAlignment | None) -> int:
     """The entry up to which the db's data goes.
 
     The last revision's records are looked for among the entries around the consistent index. When they are found at
@@ -91,7 +91,7 @@ def store_of(facts: DbFacts, verified: Verified) -> simulate.Store:
     )
 
 
-def tied_to(facts: DbFacts, entries: Sequence[Entry], *, begins_empty: bool) -> alignment.Footing | None:
+def tied_to(facts: DbFacts, entries: Sequence[Entry], *, begins_empty: bool) -> alignment.WalAlignment | None:
     """What ties a db to the entries of another member's log (:func:`requorum.etcdfiles.replay.alignment.footing_on`);
     its data may
     end before its index."""
@@ -109,4 +109,4 @@ def tied_to(facts: DbFacts, entries: Sequence[Entry], *, begins_empty: bool) -> 
     ends = _first_missing(facts, held, verified, tied.index)
     if ends == facts.consistent_index:
         return tied
-    return alignment.Footing(alignment.MOVED, ends, why=f"entry {ends + 1} wrote what the db lacks")
+    return alignment.WalAlignment(alignment.MOVED, ends, why=f"entry {ends + 1} wrote what the db lacks")

@@ -25,18 +25,18 @@ from requorum.etcdfiles.wal import waldir
 from requorum.etcdfiles.wal.hashes import EntryHashes
 from requorum.etcdfiles.wal.waldir import Log
 from requorum.evidence.model import (
-    Checked,
     DbEvidence,
-    Footing,
+    DbStatus,
+    IndexRange,
     LogEvidence,
     ProcessEvidence,
-    Run,
+    ReplayResult,
     SnapshotEvidence,
-    Tail,
     Unknown,
+    WalAlignment,
 )
 from requorum.hosts.system import processes
-from requorum.hosts.timeouts import made_of_parts, within
+from requorum.hosts.timeouts import composite, time_limit
 from requorum.survey.readers import applied_index, cache, causes, wal
 
 KEEPS_NO_TERM = "3.4."
@@ -49,10 +49,10 @@ _READ: dict[tuple[str, str], tuple[Any, Any]] = {}
 """What was read in full, with the stamps that its files had: files that have not changed since are not read again."""
 
 
-@within(1800.0)
+@time_limit(1800.0)
 def read_member(
     data_dir: str, wal_dir: str, *, in_full: bool, inner: str = "member", key: bytes = b"", live: bool = False
-) -> tuple[DbEvidence | Unknown, LogEvidence | Unknown, Tail | Unknown]:
+) -> tuple[DbEvidence | Unknown, LogEvidence | Unknown, ReplayResult | Unknown]:
     """The db, the log and the log's tail of one member.
 
     Files that this process has read in full, and that have the same inode, size and times of change, are not read again.
@@ -61,7 +61,7 @@ def read_member(
     layout = datadir.layout_of(data_dir, wal_dir, inner)
     stamps = _stamps(layout)
     if in_full and stamps and _READ.get((data_dir, wal_dir), (None,))[0] == stamps:
-        found: tuple[DbEvidence | Unknown, LogEvidence | Unknown, Tail | Unknown] = _READ[data_dir, wal_dir][1]
+        found: tuple[DbEvidence | Unknown, LogEvidence | Unknown, ReplayResult | Unknown] = _READ[data_dir, wal_dir][1]
         return found
     if in_full:
         _STATES.pop(layout.db, None)
@@ -87,7 +87,7 @@ def _stamps(layout: datadir.Layout) -> tuple[tuple[Any, ...], ...]:
 
 def _read_member(
     layout: datadir.Layout, *, in_full: bool, key: bytes, live: bool
-) -> tuple[DbEvidence | Unknown, LogEvidence | Unknown, Tail | Unknown]:
+) -> tuple[DbEvidence | Unknown, LogEvidence | Unknown, ReplayResult | Unknown]:
     facts, why_no_db = _facts(layout.db)
     log, log_evidence = wal.read(layout, facts, in_full=in_full, key=key, live=live)
     if log is not None and log.hashes is not None and isinstance(log_evidence, LogEvidence):
@@ -162,7 +162,7 @@ def states_at(db: str, revisions: tuple[int, ...]) -> tuple[tuple[int, int] | No
     return tuple(known.at(revision) if known is not None else None for revision in revisions)
 
 
-@within(600.0)
+@time_limit(600.0)
 def remnants_of(db: str, revision: int, key: str) -> bytes | None:
     """What a db still holds of the time up to a revision (see ``remnants``); None where it cannot be read."""
     try:
@@ -171,7 +171,7 @@ def remnants_of(db: str, revision: int, key: str) -> bytes | None:
         return None
 
 
-@within(600.0)
+@time_limit(600.0)
 def matched(db: str, revision: int, key: str, asked: bytes, *, whole: bool = False) -> Matched | None:
     """Which remnants a db holds at the revision; None where it cannot be read."""
     try:
@@ -180,7 +180,7 @@ def matched(db: str, revision: int, key: str, asked: bytes, *, whole: bool = Fal
         return None
 
 
-@within(1800.0)
+@time_limit(1800.0)
 def read_snapshot(path: str, host: str, *, in_full: bool) -> SnapshotEvidence:
     """A saved snapshot, or a db file that was copied."""
     facts, why = _facts(path)
@@ -195,13 +195,13 @@ def read_snapshot(path: str, host: str, *, in_full: bool) -> SnapshotEvidence:
     return SnapshotEvidence(path=path, host=host, db=db_evidence(facts, verified, facts.consistent_index))
 
 
-@within(1800.0)
+@time_limit(1800.0)
 def fault_of_restored(path: str, snapshot: str, *, bump: int) -> str:
     """Why a restored db does not hold what its snapshot holds; empty when it does (:mod:`requorum.etcdfiles.mvcc.restored`)."""
     return restored.fault_of(path, snapshot, bump=bump)
 
 
-@within(1800.0)
+@time_limit(1800.0)
 def grown_from(path: str, before: str) -> bool:
     """Whether a db is sound and holds all that another holds, which was read in full here
     (:func:`requorum.etcdfiles.mvcc.restored.grown_from`)."""
@@ -211,7 +211,7 @@ def grown_from(path: str, before: str) -> bool:
         return False
 
 
-@within(600.0)
+@time_limit(600.0)
 def written_since(db: str, wal_dir: str, revision: int) -> bool:
     """Whether the newest records of a db, those above a revision, are what the newest entries of the log beside it wrote."""
     facts, _ = _facts(db)
@@ -226,10 +226,10 @@ def written_since(db: str, wal_dir: str, revision: int) -> bool:
     return provenance.written_since(facts, log, revision)
 
 
-@within(600.0)
+@time_limit(600.0)
 def provenance_of(
     db: str, wal_dir: str, *, begins_empty: bool, index_known: bool, brought: tuple[bytes, ...], brought_to: int
-) -> tuple[Provenance, Footing | Unknown]:
+) -> tuple[Provenance, WalAlignment | Unknown]:
     """A db's records, held against the log beside it (none where ``wal_dir`` is empty), and against the entries of another,
     encoded (:mod:`requorum.etcdfiles.replay.provenance`); and, where there is none beside it, what ties it to those."""
     nothing = Unknown(code="undetermined", unknown="no log is beside it")
@@ -245,8 +245,8 @@ def provenance_of(
     return provenance.provenance(facts, log, begins_empty, index_known, entries, brought_to), tied
 
 
-@within(600.0)
-def tied_to(db: str, brought: tuple[bytes, ...], *, begins_empty: bool) -> Footing | Unknown:
+@time_limit(600.0)
+def tied_to(db: str, brought: tuple[bytes, ...], *, begins_empty: bool) -> WalAlignment | Unknown:
     """What ties a db to the last entries of another member's log, encoded, without a gap. ``begins_empty``: the store was empty
     before that log's first entry."""
     facts, why = _facts(db)
@@ -260,7 +260,7 @@ def tied_to(db: str, brought: tuple[bytes, ...], *, begins_empty: bool) -> Footi
         return causes.unknown_of(err)
 
 
-@made_of_parts
+@composite
 def read_process(folders: Sequence[str], port: int = 0) -> ProcessEvidence:
     """What runs on these folders; where nothing does, the etcd that listens on the member's own ``port`` all the same."""
     holders = processes.holders_of([Path(folder) for folder in folders]) or (processes.serving(port) if port else ())
@@ -306,21 +306,21 @@ def _blank(facts: DbFacts) -> bool:
 
 
 def db_evidence(
-    facts: DbFacts, verified: Verified | None, applied: int, tied: alignment.Footing | None = None
+    facts: DbFacts, verified: Verified | None, applied: int, tied: alignment.WalAlignment | None = None
 ) -> DbEvidence:
     """What is said of a db: from a few pages, from a full reading, and from the log beside it."""
-    checked: Checked | Unknown = Unknown(code="skipped", unknown="only a few pages were read; --verify reads all")
+    checked: DbStatus | Unknown = Unknown(code="skipped", unknown="only a few pages were read; --verify reads all")
     damage = facts.damage
     if verified is not None:
         damage = tuple(dict.fromkeys((*facts.damage, *verified.damage)))
-        checked = Checked(
+        checked = DbStatus(
             hash=f"{verified.hash:x}",
             revision=verified.revision,
             total_keys=verified.total_keys,
             live_keys=verified.live_keys,
             total_size=verified.total_size,
             trailer=verified.sha256 is not None,
-            gaps=tuple(Run(first=first, last=last) for first, last in verified.gaps),
+            gaps=tuple(IndexRange(first=first, last=last) for first, last in verified.gaps),
         )
     return DbEvidence(
         path=facts.path,
@@ -348,10 +348,10 @@ def db_evidence(
     )
 
 
-def _footing(tied: alignment.Footing | None) -> Footing | Unknown:
+def _footing(tied: alignment.WalAlignment | None) -> WalAlignment | Unknown:
     if tied is None:
         return Unknown(code="undetermined", unknown="no entry of its log can be compared with it")
-    return Footing(kind=tied.kind, index=tied.index, extra=tied.extra, why=tied.why)  # type: ignore[arg-type]
+    return WalAlignment(kind=tied.kind, index=tied.index, extra=tied.extra, why=tied.why)  # type: ignore[arg-type]
 
 
 def _modified(path: str) -> str:
@@ -367,7 +367,7 @@ def _too_near(facts: DbFacts, log: Log) -> bool:
     return min(entry.index for entry in near) > log.runs[0].first
 
 
-def _tail(facts: DbFacts, log: Log, verified: Verified | None, applied_to: int) -> Tail | Unknown:
+def _tail(facts: DbFacts, log: Log, verified: Verified | None, applied_to: int) -> ReplayResult | Unknown:
     last = log.readable_to(applied_to + 1)
     entries: list[Entry] = [log.entries[index] for index in range(applied_to + 1, last + 1) if index in log.entries]
     if len(entries) != last - applied_to:
@@ -376,17 +376,17 @@ def _tail(facts: DbFacts, log: Log, verified: Verified | None, applied_to: int) 
     return _replayed(facts, entries, verified, applied_to, last, term)
 
 
-@within(600.0)
+@time_limit(600.0)
 def expect_replay(db: str, brought: tuple[bytes, ...]) -> None:
     """Let the next full reading of a db tell what :func:`replay` of other members' entries will ask of it."""
     with contextlib.suppress(WireError):
         cache.expect(db, simulate.keys_wanted([messages.decode_entry(raw) for raw in brought]))
 
 
-@within(1800.0)
+@time_limit(1800.0)
 def replay(
     db: str, wal_dir: str, own: tuple[tuple[int, int], ...], brought: tuple[bytes, ...], after: int
-) -> Tail | Unknown:
+) -> ReplayResult | Unknown:
     """What entries ``after`` + 1 and on come to on top of a db (an empty one where ``db`` is empty): a simulated replay.
 
     ``own`` are the runs that are read from the log here, ``brought`` encoded entries of other members' logs. The db is
@@ -407,7 +407,7 @@ def replay(
         last = ordered[-1]
         if not db:
             outcome = simulate.Store(1, 0, {}, set()).apply(ordered)
-            return Tail(
+            return ReplayResult(
                 from_index=after,
                 to_index=last.index,
                 to_term=last.term,
@@ -423,7 +423,7 @@ def replay(
 
 def _replayed(
     facts: DbFacts, entries: list[Entry], verified: Verified | None, applied_to: int, last: int, term: int
-) -> Tail:
+) -> ReplayResult:
     doubts: tuple[str, ...] = ()
     if verified is not None and verified.sound:
         outcome = applied_index.store_of(facts, verified).apply(entries)
@@ -439,7 +439,7 @@ def _replayed(
         doubts = ()
     if any(alarm.kind == "NOSPACE" for alarm in facts.alarms):
         doubts += ("a NOSPACE alarm stands: etcd may have refused some of these writes",)
-    return Tail(
+    return ReplayResult(
         from_index=applied_to,
         to_index=last,
         to_term=term,
@@ -449,7 +449,7 @@ def _replayed(
     )
 
 
-@within(1800.0)
+@time_limit(1800.0)
 def read_usage(path: str) -> tuple[usage.Usage, ...]:
     """What fills a db (:mod:`requorum.etcdfiles.mvcc.usage`)."""
     return usage.usage_of(path)

@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from requorum.etcdfiles.datadir import Layout
-from requorum.evidence.model import Place, Unknown
+from requorum.evidence.model import DiskLayout, Unknown
 from requorum.hosts.system import files, member_files, mounts
 from requorum.shellwords import quote
 from requorum.survey.readers import causes
@@ -37,7 +37,7 @@ class Obstacle:
     read_only: bool = False
 
 
-def read_place(layout: Layout) -> Place | Unknown:
+def read_place(layout: Layout) -> DiskLayout | Unknown:
     """Where the files lie, and where a run may put its own."""
     try:
         member = os.path.dirname(layout.snap_dir)
@@ -61,14 +61,14 @@ def read_place(layout: Layout) -> Place | Unknown:
 
 def place_of(
     data: Folder, member: Folder, snap: Folder, wal: Folder, *, used: int, free: int, wal_free: int, obstacle: Obstacle
-) -> Place:
+) -> DiskLayout:
     """What a run keeps lies beside the data dir; what it takes out of a folder on another volume lies beside that one."""
     work = _beside(data)
     together = os.path.dirname(snap.path) == member.path and snap.volume == member.volume
     snap_work = work if snap.volume == data.volume else _beside(member if together else snap)
     apart = wal.path != f"{os.path.dirname(snap.path)}/wal" or wal.volume != snap.volume
     inside = wal.path.startswith(f"{data.path}/") and wal.volume == data.volume
-    return Place(
+    return DiskLayout(
         data_dir=data.path,
         snap_dir=snap.path,
         wal_dir=wal.path,

@@ -31,16 +31,16 @@ from requorum.evidence.leftovers import (
     FOREIGN,
     RECEIVED_DB,
     TEMPORARY,
-    Around,
     FoundFile,
     FoundFolder,
     FoundRun,
     HeldFile,
+    Leftovers,
     Unread,
 )
 from requorum.evidence.model import LogEvidence
 from requorum.hosts.system import open_files, processes
-from requorum.hosts.timeouts import within
+from requorum.hosts.timeouts import time_limit
 from requorum.survey.readers import old_data_dirs, server_log, wal
 
 MOST_ENTRIES = 5000
@@ -215,7 +215,7 @@ class _Look:
         return int.from_bytes(head[16:20], "little") == bbolt.MAGIC
 
 
-@within(120.0)
+@time_limit(120.0)
 def look(
     data_dir: str,
     wal_dir: str,
@@ -227,7 +227,7 @@ def look(
     pids: Sequence[int] = (),
     member_id: int = 0,
     log_of: Sequence[str] = (),
-) -> Around:
+) -> Leftovers:
     """Look around one member. ``configs`` are its files of configuration; with ``units`` the host's own units and manifests
     count as such, too. ``others`` are folders that are surveyed anyhow; ``pids`` are the processes that run on it.
 
@@ -249,7 +249,7 @@ def look(
     keys = v2keys.read(layout.snap_dir, layout.wal_dir)
     if keys.unread:
         found.skip(layout.wal_dir, f"looked through for v2 keys in part only: {keys.unread}")
-    return Around(
+    return Leftovers(
         files=tuple(_with_facts(found)),
         folders=tuple(_folders(found, member_id, _urls_of(layout.db, member_id))),
         runs=tuple(_runs(found)),

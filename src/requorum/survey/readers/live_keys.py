@@ -17,7 +17,7 @@ from requorum.etcd.binaries import Binaries
 from requorum.etcdfiles.mvcc.surviving_keys import of_keys
 from requorum.hosts.credentials import Credentials
 from requorum.hosts.system import commands
-from requorum.hosts.timeouts import within
+from requorum.hosts.timeouts import time_limit
 
 SECONDS = 30.0
 """What has not come by then is not compared."""
@@ -29,7 +29,7 @@ _Key = Tuple[int, int, bytes]
 """The revisions of its creation and of its last change, and its name."""
 
 
-@within(2 * (SECONDS + PAGE_SECONDS + client.LOGIN_SECONDS + 2) + 10)
+@time_limit(2 * (SECONDS + PAGE_SECONDS + client.LOGIN_SECONDS + 2) + 10)
 def remnants(
     binaries: Binaries, flags: Sequence[str], revision: int, key: str, login: Credentials | None = None
 ) -> tuple[bytes, bool]:

@@ -12,7 +12,7 @@ from collections.abc import Iterable, Sequence
 from pathlib import Path
 
 from requorum.etcd import output
-from requorum.evidence.leftovers import Written
+from requorum.evidence.leftovers import ServerLogMarks
 from requorum.hosts.system import commands, files, pod_logs, systemd
 
 LINES = 5000
@@ -36,17 +36,17 @@ _SAID = (
 )
 
 
-def read(source: Sequence[str]) -> Written:
+def read(source: Sequence[str]) -> ServerLogMarks:
     """``source``: ("unit", its name), ("pod", its namespace, name and container) or ("file", the path of its log); nothing
     where there is none."""
     if not source:
-        return Written()
+        return ServerLogMarks()
     kind, *names = source
     if kind == "unit":
         try:
             journal = systemd.read_log(names[0], LINES)
         except commands.ProgramError as err:
-            return Written(unread=f"{systemd.NO_JOURNAL}: {err}")
+            return ServerLogMarks(unread=f"{systemd.NO_JOURNAL}: {err}")
         return told(journal.splitlines(), f"the journal of {names[0]}")
     path = pod_logs.newest(*names) if kind == "pod" else Path(names[0])
     try:
@@ -54,12 +54,12 @@ def read(source: Sequence[str]) -> Written:
     except FileNotFoundError:
         end = b""
     except OSError as err:
-        return Written(unread=f"{path} cannot be read: {err.strerror}")
+        return ServerLogMarks(unread=f"{path} cannot be read: {err.strerror}")
     lines = end.decode(errors="replace").splitlines()
     return told([line.split(" ", 3)[-1] for line in lines] if kind == "pod" else lines, str(path))
 
 
-def told(lines: Iterable[str], where: str) -> Written:
+def told(lines: Iterable[str], where: str) -> ServerLogMarks:
     """What the lines since the last start say; nothing where none of them is of a start."""
     index = revision = member = 0
     for line in lines:
@@ -70,7 +70,7 @@ def told(lines: Iterable[str], where: str) -> Written:
         if match := _START.search(start):
             member, index, revision = int(match.group(1), 16), int(match.group(2)), 0
         index, revision = max(index, at), max(revision, reached)
-    return Written(member_id=member, index=index, revision=revision, where=where) if member else Written()
+    return ServerLogMarks(member_id=member, index=index, revision=revision, where=where) if member else ServerLogMarks()
 
 
 def _of_json(line: str) -> tuple[str, int, int]:

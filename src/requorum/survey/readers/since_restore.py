@@ -10,8 +10,8 @@ from requorum.etcdfiles.mvcc.dbfile import parse_revision
 from requorum.etcdfiles.protowire import WireError
 from requorum.etcdfiles.replay import restore_point
 from requorum.etcdfiles.wal import waldir
-from requorum.evidence.model import DbEvidence, Run
-from requorum.hosts.timeouts import within
+from requorum.evidence.model import DbEvidence, IndexRange
+from requorum.hosts.timeouts import time_limit
 from requorum.survey.readers import wal
 
 
@@ -19,14 +19,14 @@ from requorum.survey.readers import wal
 class Since:
     """What a log holds since a restore (see :class:`LogEvidence`), and what its db shows of it (see :class:`DbEvidence`)."""
 
-    possible_writes: tuple[Run, ...]
+    possible_writes: tuple[IndexRange, ...]
     compactions: tuple[int, ...]
     shared_changes: tuple[int, ...]
     bumped: int
     restored_revision: int
 
 
-@within(600.0)
+@time_limit(600.0)
 def since(wal_dir: str, restored_at: int, db: DbEvidence) -> Since | None:
     """What lies in a log behind the snapshot of a restore; None where it cannot be read."""
     try:

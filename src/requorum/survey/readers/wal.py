@@ -21,14 +21,24 @@ from requorum.etcdfiles.replay import alignment, auth, requests, simulate
 from requorum.etcdfiles.wal import chain, v2log, waldir
 from requorum.etcdfiles.wal.waldir import Log
 from requorum.evidence.codes import LogRefusalCode
-from requorum.evidence.model import MOST_COMPACTIONS, SHORT, CutOff, Fault, LogEvidence, Peer, Run, TermRun, Unknown
+from requorum.evidence.model import (
+    MOST_COMPACTIONS,
+    SHORT,
+    CutOff,
+    Fault,
+    IndexRange,
+    LogEvidence,
+    Peer,
+    TermRange,
+    Unknown,
+)
 from requorum.survey.readers import causes, conf_changes
 
 LOOK_BACK = 64
 """How many entries below the consistent index are compared with the db's last records."""
 
 
-def runs_of(indexes: Iterable[int]) -> tuple[Run, ...]:
+def runs_of(indexes: Iterable[int]) -> tuple[IndexRange, ...]:
     """Sorted indexes as runs."""
     out: list[list[int]] = []
     for index in indexes:
@@ -36,10 +46,10 @@ def runs_of(indexes: Iterable[int]) -> tuple[Run, ...]:
             out[-1][1] = index
         else:
             out.append([index, index])
-    return tuple(Run(first=first, last=last) for first, last in out)
+    return tuple(IndexRange(first=first, last=last) for first, last in out)
 
 
-def possible_writes(entries: Sequence[Entry]) -> tuple[Run, ...]:
+def possible_writes(entries: Sequence[Entry]) -> tuple[IndexRange, ...]:
     """The entries that could each add a revision."""
     return runs_of(simulate.count_at_most(entries))
 
@@ -109,7 +119,7 @@ def read(
         wal_dir=wal_dir,
         cluster_id=log.cluster_id,
         member_id=log.member_id,
-        runs=tuple(TermRun(first=run.first, last=run.last, term=run.term) for run in log.runs),
+        runs=tuple(TermRange(first=run.first, last=run.last, term=run.term) for run in log.runs),
         last_term=term,
         last_index=index,
         commit=commit,
@@ -119,7 +129,7 @@ def read(
         refusal_codes=tuple(refusals),
         voter_sets=sets,
         possible_writes=possible_writes(near),
-        unreadable=tuple(Run(first=first, last=last) for first, last in log.unreadable.runs),
+        unreadable=tuple(IndexRange(first=first, last=last) for first, last in log.unreadable.runs),
         faults=tuple(fault(damage) for damage in (*log.damage, *snap_damage)),
         classified_above=keep,
         peers=peers,
@@ -159,7 +169,9 @@ def _before_repair(log: Log, whole: Callable[..., Log], keep: int) -> tuple[Log 
                 before = before if keep < fork else whole(copy, from_index=fork, keep_after=fork - 1)
                 lost = [entry for index, entry in sorted(before.entries.items()) if index >= fork]
                 holes = [
-                    Run(first=max(first, fork), last=last) for first, last in before.unreadable.runs if last >= fork
+                    IndexRange(first=max(first, fork), last=last)
+                    for first, last in before.unreadable.runs
+                    if last >= fork
                 ]
                 writes = len(simulate.count_at_most(lost)) + sum(run.count for run in holes)
                 return None, CutOff(path=copy, fork=fork, last=ends, writes=writes), end

@@ -11,10 +11,10 @@ from requorum.evidence.leftovers import (
     DB,
     FOREIGN,
     RECEIVED_DB,
-    Around,
     FoundFile,
     FoundFolder,
     FoundRun,
+    Leftovers,
 )
 from requorum.evidence.model import (
     MemberEvidence,
@@ -77,7 +77,7 @@ def _serves(member: MemberEvidence) -> bool:
     return member.status is not None and bool(member.status.leader)
 
 
-def _of(member: MemberEvidence, around: Around, survey: Survey) -> Iterator[tuple[FindingCode, Level, str]]:
+def _of(member: MemberEvidence, around: Leftovers, survey: Survey) -> Iterator[tuple[FindingCode, Level, str]]:
     if around.held:
         yield "open-files-displaced", "danger", _held(member, around)
     for folder in around.folders:
@@ -109,7 +109,7 @@ def _some(words: Sequence[str]) -> str:
     return ", ".join(words[:SHOWN]) + more
 
 
-def _files(member: MemberEvidence, around: Around) -> Iterator[tuple[FindingCode, Level, str]]:
+def _files(member: MemberEvidence, around: Leftovers) -> Iterator[tuple[FindingCode, Level, str]]:
     """What lies in the data dir or beside it file by file."""
     for file in around.files:
         if file.kind == CUT_OFF_LOG:
@@ -290,7 +290,7 @@ def unread(member: MemberEvidence) -> bool:
     return bool(member.around.unread)
 
 
-def _held(member: MemberEvidence, found: Around) -> str:
+def _held(member: MemberEvidence, found: Leftovers) -> str:
     """Files that a running etcd has open and that its next start would not find."""
     pid = found.held[0].pid
     moved = [file.path for file in found.held if not file.deleted]
@@ -308,7 +308,7 @@ def _held(member: MemberEvidence, found: Around) -> str:
     )
 
 
-def _rescue(member: MemberEvidence, around: Around) -> str:
+def _rescue(member: MemberEvidence, around: Leftovers) -> str:
     """What to type to copy what a process holds, as it stands at one moment: its db, and the log behind it."""
     pid = around.held[0].pid
     saved = f"{member.data_dir.rstrip('/').rpartition('/')[0]}/{member.name}-held"

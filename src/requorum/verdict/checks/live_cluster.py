@@ -13,7 +13,7 @@ from requorum.verdict.checks.members import not_seen
 from requorum.verdict.checks.stopped_disk import IN_FLIGHT, ahead_of_live
 from requorum.verdict.cluster.db_checks import restored_beside
 from requorum.verdict.cluster.force_new_cluster import serves_alone
-from requorum.verdict.cluster.view import Electorate
+from requorum.verdict.cluster.view import ClusterView
 from requorum.verdict.cluster.wal_checks import majority, runs_now
 from requorum.verdict.codes import FindingCode, Reason
 from requorum.verdict.model import Finding, Source
@@ -24,7 +24,7 @@ _DIFFERENT = ("db contradicts wal", "different data", "two clusters")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Living:
+class LiveState:
     """``led`` are the members that answer with a leader; ``alive``: none, led (too few for a quorum), quorum or all;
     ``conflict``: what contradicts them, told in ``text``; ``way``: what to do about it."""
 
@@ -43,9 +43,9 @@ class Living:
         return (Finding(code=code, level="danger", subject="cluster", text=self.text),)
 
 
-def living(survey: Survey, cluster: Electorate, snapshots: Sequence[Source]) -> Living:
+def living(survey: Survey, cluster: ClusterView, snapshots: Sequence[Source]) -> LiveState:
     """Judge the members that answer. ``snapshots`` are those that may be ahead of them."""
-    twice = cluster.who.twice
+    twice = cluster.identities.twice
     answer = {member.name for member in survey.members if _leads(member)}
     # Of two names for one disk one may run without the other; where both answer it is one etcd, which was named twice.
     members = [
@@ -56,45 +56,45 @@ def living(survey: Survey, cluster: Electorate, snapshots: Sequence[Source]) -> 
     led = [member for member in members if _leads(member) and _is_of(member, cluster)]
     apart = [member for member in members if _leads(member) and member not in led]
     if not led and not apart:
-        return Living(led=(), alive="none", conflict="none", text="")
+        return LiveState(led=(), alive="none", conflict="none", text="")
     if not led:
-        return Living(led=tuple(apart), alive="led", conflict="other cluster", text=_another_cluster(apart, cluster))
+        return LiveState(led=tuple(apart), alive="led", conflict="other cluster", text=_another_cluster(apart, cluster))
     ids = {_live(member).member_id for member in led if not _live(member).learner}
     voters = cluster.voters or tuple(range(len(members)))
     quorum = len(ids & set(cluster.voters) if cluster.voters else ids) >= majority(len(voters))
     alive: Alive = "led" if not quorum else "all" if len(led) == len(survey.members) else "quorum"
     if different := _different(led):
-        return Living(led=tuple(led), alive=alive, conflict=different.code, text=different.text)
+        return LiveState(led=tuple(led), alive=alive, conflict=different.code, text=different.text)
     if apart:
         names = " and ".join(member.name for member in apart)
         text, way = (
             _another_cluster(apart, cluster),
             f"to keep the others', stop the etcd of {names} alone, and replace it then",
         )
-        return Living(led=tuple(led), alive=alive, conflict="two clusters", text=text, way=way)
+        return LiveState(led=tuple(led), alive=alive, conflict="two clusters", text=text, way=way)
     if strange := next((member.name for member in led if member.name in twice), ""):
         home = twice[strange]
         text = (
             f"{strange} serves from {home}'s disk, as {home}: whatever is done to the one is done to the other. Stop {strange}'s "
             f"etcd, so that {home}'s own can open its data, and give {strange} a data dir of its own"
         )
-        return Living(led=tuple(led), alive=alive, conflict="shared disk", text=text)
+        return LiveState(led=tuple(led), alive=alive, conflict="shared disk", text=text)
     stopped = [member for member in members if member not in led]
-    return _lacking(survey, Living(led=tuple(led), alive=alive, conflict="none", text=""), stopped, snapshots)
+    return _lacking(survey, LiveState(led=tuple(led), alive=alive, conflict="none", text=""), stopped, snapshots)
 
 
-def startable(alive: Living, survey: Survey, cluster: Electorate) -> tuple[str, ...]:
+def startable(alive: LiveState, survey: Survey, cluster: ClusterView) -> tuple[str, ...]:
     """Return the members that are merely stopped: their disks are sound, and no etcd runs on them."""
     return tuple(member.name for member in _sound(alive, survey, cluster) if not runs_now(member))
 
 
-def _sound(alive: Living, survey: Survey, cluster: Electorate) -> list[MemberEvidence]:
+def _sound(alive: LiveState, survey: Survey, cluster: ClusterView) -> list[MemberEvidence]:
     """Return the members that do not serve although they could start."""
     missing = [member for member in survey.members if member not in alive.led]
     return [member for member in missing if member in cluster.counted and not why_not_here(member, cluster)]
 
 
-def in_its_place(alive: Living, survey: Survey, cluster: Electorate) -> str:
+def in_its_place(alive: LiveState, survey: Survey, cluster: ClusterView) -> str:
     """What to do about the members that do not serve while a quorum does, in words."""
     missing = [member for member in survey.members if member not in alive.led]
     sound = {member.name for member in _sound(alive, survey, cluster)}
@@ -116,7 +116,7 @@ def to_start(name: str) -> str:
     return f"start the etcd of {name}: its disk is sound"
 
 
-def _another_cluster(apart: Sequence[MemberEvidence], cluster: Electorate) -> str:
+def _another_cluster(apart: Sequence[MemberEvidence], cluster: ClusterView) -> str:
     """That members serve as another cluster than the one that the disks tell of."""
     names = [member.name for member in apart]
     size = max(1, *(len(_live(member).members) for member in apart))
@@ -131,7 +131,7 @@ def _leads(member: MemberEvidence) -> bool:
     return member.status is not None and bool(member.status.leader)
 
 
-def _is_of(member: MemberEvidence, cluster: Electorate) -> bool:
+def _is_of(member: MemberEvidence, cluster: ClusterView) -> bool:
     """Whether what serves is of a cluster, as far as the two tell."""
     return 0 in (cluster.cluster_id, _live(member).cluster_id) or _live(member).cluster_id == cluster.cluster_id
 
@@ -185,7 +185,9 @@ def _different(led: Sequence[MemberEvidence]) -> Reason[Conflict] | None:
     return None
 
 
-def _lacking(survey: Survey, alive: Living, stopped: Sequence[MemberEvidence], snapshots: Sequence[Source]) -> Living:
+def _lacking(
+    survey: Survey, alive: LiveState, stopped: Sequence[MemberEvidence], snapshots: Sequence[Source]
+) -> LiveState:
     """Compare the running members with the stopped disks, the snapshots and the revision that the operator has seen."""
     found = [ahead for member in stopped if (ahead := ahead_of_live(survey, member))]
     for ahead in found:

@@ -16,7 +16,7 @@ from requorum.evidence.model import (
 from requorum.evidence.revision_bumps import may_include_bump
 from requorum.verdict.checks import clocks, leftovers, settings, versions
 from requorum.verdict.cluster import shutdown_record
-from requorum.verdict.cluster.view import Electorate
+from requorum.verdict.cluster.view import ClusterView
 from requorum.verdict.codes import FindingCode
 from requorum.verdict.model import Finding, Level
 from requorum.verdict.recovery.start_as_is import unfit
@@ -131,7 +131,7 @@ def _host_findings(survey: Survey) -> list[Finding]:
     return [*out, *clocks.findings(survey)]
 
 
-def member_findings(survey: Survey, cluster: Electorate) -> list[Finding]:
+def member_findings(survey: Survey, cluster: ClusterView) -> list[Finding]:
     out = [*_host_findings(survey), *leftovers.findings(survey), *shutdown_record.findings(survey)]
     out += [*settings.findings(survey), *versions.upgrades(survey, cluster.counted)]
     if faults := serious_faults(survey.etcd_version):

@@ -8,15 +8,15 @@ from requorum.evidence.model import (
 )
 from requorum.verdict import model
 from requorum.verdict.checks import leftovers, settings, versions
-from requorum.verdict.cluster.view import Electorate
+from requorum.verdict.cluster.view import ClusterView
 from requorum.verdict.codes import Refusal
 
 
-def refusals(survey: Survey, cluster: Electorate, kind: str) -> tuple[Refusal, Refusal]:
+def refusals(survey: Survey, cluster: ClusterView, kind: str) -> tuple[Refusal, Refusal]:
     """Why nothing may be done and what to change, then the same for a rebuild alone; what lives is left alone anyway."""
     if kind in (model.HEALTHY, model.REPLACE_MEMBERS):
         return Refusal(), Refusal()
-    told = [member for member in cluster.counted if member.name not in cluster.claims.contradicted]
+    told = [member for member in cluster.counted if member.name not in cluster.db_checks.contradicted]
     rebuild = _wrong_version(survey, told, as_is=False)
     programs = _wrong_version(survey, told, as_is=True) if kind == model.START_AS_IS else rebuild
     if always := leftovers.refusal(survey):

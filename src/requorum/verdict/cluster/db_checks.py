@@ -23,7 +23,7 @@ from requorum.verdict.model import Finding
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Claims:
+class DbChecks:
     """``refuted`` dbs count for nothing, and are a source of last resort at best; ``unfit`` ones hold good records, but must
     not be started: each with the reason. ``altered`` are those of the unfit in which some record is another than was written:
     what is built on them may be wrong in more than that. ``elsewhere`` are those of the refuted whose records are all in the db
@@ -76,7 +76,7 @@ class Claims:
 
 def check(
     members: Sequence[MemberEvidence], compared: Sequence[Comparison] = (), removed: Sequence[str] = ()
-) -> Claims:
+) -> DbChecks:
     """Hold the dbs of members that count against their logs, their records and each other. ``removed``: members that are none any
     more, whose dbs are what this history wrote."""
     refuted: dict[str, str] = {}
@@ -124,7 +124,7 @@ def check(
     ]
     for name, why in (*_outvoted(sound), *_compacted_otherwise(sound)):
         unfit.setdefault(name, why)
-    return Claims(
+    return DbChecks(
         refuted=refuted,
         unfit={name: why for name, why in unfit.items() if name not in refuted},
         altered={name: why for name, why in altered.items() if name not in refuted},

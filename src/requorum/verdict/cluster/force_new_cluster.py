@@ -9,13 +9,13 @@ from dataclasses import dataclass
 
 from requorum.evidence.model import LogEvidence, MemberEvidence
 from requorum.verdict.cluster.db_checks import restored_beside
-from requorum.verdict.cluster.view import Electorate
+from requorum.verdict.cluster.view import ClusterView
 from requorum.verdict.cluster.wal_checks import enough, majority, read_to_end
 from requorum.verdict.codes import Doubt, Reason
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Parting:
+class ForcedSplit:
     """Who voted ``before`` a member was alone, from entry ``index`` on (0 where that is not told), and ``how`` it came to be
     alone, in words."""
 
@@ -24,7 +24,7 @@ class Parting:
     index: int = 0
 
 
-def parting(member: MemberEvidence, others: Iterable[MemberEvidence]) -> Parting | None:
+def parting(member: MemberEvidence, others: Iterable[MemberEvidence]) -> ForcedSplit | None:
     """How a member came to be alone, if not by the book: it threw all others out at once, or its log begins when it was alone
     already, and another disk of its cluster does not know of that."""
     log = member.log
@@ -33,7 +33,7 @@ def parting(member: MemberEvidence, others: Iterable[MemberEvidence]) -> Parting
     index, before = forced(log)
     if index:
         who = "the other one" if len(before) == 2 else f"{len(before) - 1} others"
-        return Parting(
+        return ForcedSplit(
             before=before, how=f"threw {who} out at once at entry {index}, as --force-new-cluster does", index=index
         )
     begins = log.voter_sets[0]
@@ -45,7 +45,7 @@ def parting(member: MemberEvidence, others: Iterable[MemberEvidence]) -> Parting
             voters = its.voter_sets[-1].voters
             if {log.member_id, its.member_id} <= set(voters) and len(voters) > 1 and its.last_index < begins.index:
                 when = f"since before entry {begins.index}, where its log begins"
-                return Parting(before=voters, how=f"has been alone {when}, and {other.name} does not know of it")
+                return ForcedSplit(before=voters, how=f"has been alone {when}, and {other.name} does not know of it")
     return None
 
 
@@ -96,7 +96,7 @@ def founders_of(members: Iterable[MemberEvidence]) -> set[int]:
     return {number for member in members if member.wal for number in member.wal.founders}
 
 
-def _goes_on(member: MemberEvidence, found: Parting, head: MemberEvidence) -> bool:
+def _goes_on(member: MemberEvidence, found: ForcedSplit, head: MemberEvidence) -> bool:
     """Whether one of those that voted before holds entries behind the parting that the other never had."""
     log, its = member.log, head.log
     if not isinstance(log, LogEvidence) or not isinstance(its, LogEvidence) or log.member_id not in found.before:
@@ -110,7 +110,7 @@ def _goes_on(member: MemberEvidence, found: Parting, head: MemberEvidence) -> bo
     )
 
 
-def unproven(cluster: Electorate, members: Sequence[MemberEvidence]) -> Doubt | None:
+def unproven(cluster: ClusterView, members: Sequence[MemberEvidence]) -> Doubt | None:
     """Why acknowledged writes may be gone that the head of a history threw away: too few of those that voted before are there
     to show what else they had. Where they hold anything behind it, that is another history."""
     head = cluster.head

@@ -18,16 +18,16 @@ from requorum.evidence.model import (
 )
 from requorum.evidence.timelines import agrees, heads
 from requorum.verdict.cluster.cluster_id import Ambiguity, chosen_cluster, cluster_of
-from requorum.verdict.cluster.db_checks import Claims, check
+from requorum.verdict.cluster.db_checks import DbChecks, check
 from requorum.verdict.cluster.identity import Identities, identities, member_id, recorded
 from requorum.verdict.cluster.voters import not_over, voter_sets
-from requorum.verdict.cluster.wal_checks import Witnesses, read_to_end, witnesses
+from requorum.verdict.cluster.wal_checks import WalChecks, read_to_end, witnesses
 from requorum.verdict.codes import Doubt, Reason
 from requorum.verdict.model import Finding
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Electorate:
+class ClusterView:
     """The cluster as its disks tell it, along one history: that which the log of ``head`` ends.
 
     ``counted`` are the members whose disks belong to it, ``rivals`` those whose logs tell another history. ``voter_sets``
@@ -56,9 +56,9 @@ class Electorate:
     head: MemberEvidence | None = None
     rivals: tuple[MemberEvidence, ...] = ()
     gone: tuple[MemberEvidence, ...] = ()
-    who: Identities
-    claims: Claims
-    seen: Witnesses
+    identities: Identities
+    db_checks: DbChecks
+    wal_checks: WalChecks
 
     @property
     def head_wal(self) -> LogEvidence | None:
@@ -81,11 +81,11 @@ class Electorate:
         return {
             member_id(member)
             for member in self.counted
-            if member.name not in self.seen.excluded and member_id(member) in voters and read_to_end(member)
+            if member.name not in self.wal_checks.excluded and member_id(member) in voters and read_to_end(member)
         }
 
 
-def electorates(survey: Survey) -> tuple[Electorate, ...]:
+def cluster_views(survey: Survey) -> tuple[ClusterView, ...]:
     """The cluster along each history that its logs tell, the one with the highest log first: one, unless logs contradict
     each other. Where the disks belong to several clusters, and nothing tells which is meant, those of all, and why."""
     who = identities(survey)
@@ -117,7 +117,7 @@ def _along(
     cluster_id: int,
     ambiguous: Ambiguity | None,
     before: Sequence[Finding],
-) -> Electorate:
+) -> ClusterView:
     """Sort the members into those that count along one history and those that do not."""
     findings = list(before)
     counted = [member for member in own if head is None or agrees(member, head, survey.forks)]
@@ -143,7 +143,7 @@ def _along(
         for name, why in out.items()
     ]
     alone = tuple(member.name for member in counted if held_alone(member, survey.untied))
-    return Electorate(
+    return ClusterView(
         cluster_id=cluster_id,
         counted=tuple(counted),
         voter_sets=sets,
@@ -159,9 +159,9 @@ def _along(
         head=head,
         rivals=tuple(rivals),
         gone=gone,
-        who=who,
-        claims=claims,
-        seen=seen,
+        identities=who,
+        db_checks=claims,
+        wal_checks=seen,
     )
 
 

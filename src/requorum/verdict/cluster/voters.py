@@ -6,12 +6,12 @@ from collections.abc import Sequence
 from requorum.evidence.model import DbEvidence, LogEvidence, MemberEvidence, VoterSet
 from requorum.evidence.timelines import known_commit
 from requorum.verdict.cluster.identity import member_id
-from requorum.verdict.cluster.wal_checks import Witnesses
+from requorum.verdict.cluster.wal_checks import WalChecks
 from requorum.verdict.model import Finding
 
 
 def voter_sets(
-    counted: Sequence[MemberEvidence], head: MemberEvidence | None, seen: Witnesses, findings: list[Finding]
+    counted: Sequence[MemberEvidence], head: MemberEvidence | None, seen: WalChecks, findings: list[Finding]
 ) -> tuple[list[MemberEvidence], tuple[VoterSet, ...]]:
     """The voter sets in force from the lowest known commit on, by the highest log; removed members sorted out."""
     logs = {

@@ -11,10 +11,10 @@ from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass
 
 from requorum.evidence.model import (
-    Footing,
     LogEvidence,
     MemberEvidence,
     VoterSet,
+    WalAlignment,
 )
 from requorum.evidence.timelines import known_commit
 from requorum.verdict.cluster.db_checks import restored_beside
@@ -29,7 +29,7 @@ MOST_TORN = 4096 // 24
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Witnesses:
+class WalChecks:
     """``excluded`` are members whose logs are no witnesses, with the reason; ``suspects`` those of them that went back in
     time: the assumption of the proof is refuted by them."""
 
@@ -76,7 +76,7 @@ def witnesses(
     sets: Sequence[VoterSet],
     who: Identities,
     over: Mapping[int, str],
-) -> Witnesses:
+) -> WalChecks:
     """Sort out the logs that do not count in the proof of the history that ``head`` ends. ``over``: members of it, by their ids,
     whose disks hold another cluster's log now."""
     findings: list[Finding] = []
@@ -124,7 +124,7 @@ def witnesses(
     findings += [Finding(code="disk-rolled-back", level="danger", subject=name, text=text) for name in suspects]
     for name in suspects:
         excluded[name] = Reason("contradicts-quorum", "it contradicts what a majority must have held")
-    return Witnesses(excluded=excluded, suspects=suspects, findings=tuple(findings))
+    return WalChecks(excluded=excluded, suspects=suspects, findings=tuple(findings))
 
 
 def _not_born_then(member: MemberEvidence, logs: Sequence[MemberEvidence], founders: set[int]) -> Exclusion | None:
@@ -173,7 +173,7 @@ def _of_another_life(member: MemberEvidence, logs: Sequence[MemberEvidence]) -> 
     if why := restored_beside(member.log, [other.log for other in logs if other is not member]):
         return Reason("restored", why)
     footing = member.readable_db.footing if member.readable_db and member.readable_db.sound else None
-    if isinstance(footing, Footing) and footing.kind == "refuted":
+    if isinstance(footing, WalAlignment) and footing.kind == "refuted":
         return Reason("db-not-from-wal", f"the db beside it was not made by it ({footing.why})")
     return None
 

@@ -6,7 +6,7 @@ from requorum.evidence import revision_bumps
 from requorum.verdict import model
 from requorum.verdict.cluster.wal_checks import needed
 from requorum.verdict.loss.quorum_proof import start_loss
-from requorum.verdict.model import Basis, Loss, Source, StartAsIs
+from requorum.verdict.model import Loss, QuorumProof, Source, StartAsIs
 
 
 def cluster_name(name: str, cluster_id: int) -> str:
@@ -35,7 +35,7 @@ def loss_text(loss: Loss) -> str:
     return words + (" (unproven)" if loss.unproven else "")
 
 
-def read_proof(basis: Basis | None) -> tuple[str, ...]:
+def read_proof(basis: QuorumProof | None) -> tuple[str, ...]:
     """Which voters' logs were read to where, and what follows."""
     if basis is None:
         return ()
@@ -76,14 +76,14 @@ def read_proof(basis: Basis | None) -> tuple[str, ...]:
     return tuple(lines)
 
 
-def start_summary(start: StartAsIs, basis: Basis | None, exception: str = "") -> str:
+def start_summary(start: StartAsIs, basis: QuorumProof | None, exception: str = "") -> str:
     nothing = loss_text(start_loss(basis)) + exception
     behind = [left.member for left in start.left_behind]
     left = f"; {', '.join(behind)} {'stays' if len(behind) == 1 else 'stay'} fenced" if behind else ""
     return f"no restore is needed: start {', '.join(start.members)}; {nothing}{left}"
 
 
-def start_proof(start: StartAsIs, basis: Basis | None) -> tuple[str, ...]:
+def start_proof(start: StartAsIs, basis: QuorumProof | None) -> tuple[str, ...]:
     unproven = (f"unproven: {basis.unproven}",) if basis is not None and basis.unproven else ()
     return (
         *unproven,

@@ -18,20 +18,20 @@ from requorum.evidence import revision_bumps
 from requorum.evidence.leftovers import FoundRun
 from requorum.evidence.model import (
     DbEvidence,
+    IndexRange,
     LogEvidence,
     MemberEvidence,
     MergedLog,
-    Run,
+    ReplayResult,
     Survey,
-    Tail,
 )
-from requorum.evidence.ranges import Runs, count, minus, union, within
+from requorum.evidence.ranges import IndexSet, count, minus, union, within
 from requorum.evidence.timelines import known_commit
 from requorum.verdict.cluster import force_new_cluster
-from requorum.verdict.cluster.view import Electorate
+from requorum.verdict.cluster.view import ClusterView
 from requorum.verdict.codes import Doubt, Reason
 from requorum.verdict.loss import divergent_writes, proof_gaps
-from requorum.verdict.loss.divergent_writes import Aside
+from requorum.verdict.loss.divergent_writes import DivergentWrites
 from requorum.verdict.model import Loss
 
 
@@ -49,7 +49,7 @@ class Point:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Newest:
+class LossBaseline:
     """The newest state that the surveyed disks still show.
 
     ``log`` is the highest log (None when no log is left), ``last`` the last entry that is known to have been in it,
@@ -66,12 +66,12 @@ class Newest:
     log: LogEvidence | None
     last: int
     point: Point
-    extra: Runs
+    extra: IndexSet
     others: tuple[LogEvidence, ...]
     unproven: Doubt | None
-    aside: tuple[Aside, ...] = ()
-    beside: tuple[Aside, ...] = ()
-    strangers: tuple[Aside, ...] = ()
+    aside: tuple[DivergentWrites, ...] = ()
+    beside: tuple[DivergentWrites, ...] = ()
+    strangers: tuple[DivergentWrites, ...] = ()
     apart: Doubt | None = None
     cut: tuple[int, Doubt | None] = (0, None)
     rebuild: tuple[FoundRun, ...] = ()
@@ -88,23 +88,25 @@ class Newest:
         return self.unproven or self.apart
 
     @property
-    def held(self) -> tuple[Aside, ...]:
+    def held(self) -> tuple[DivergentWrites, ...]:
         """All that is held aside of the history that is followed."""
         return (*self.aside, *self.beside, *self.strangers)
 
 
-def newest_of(survey: Survey, cluster: Electorate, together: tuple[MergedLog, ...]) -> Newest:
+def newest_of(survey: Survey, cluster: ClusterView, together: tuple[MergedLog, ...]) -> LossBaseline:
     """Compute it from the members that count, and from what lies beside any member's data dir."""
     forks, members, compared, untied = survey.forks, survey.members, survey.compared, survey.untied
     logs = tuple(member.wal for member in cluster.counted if member.wal)
     highest = cluster.head.wal if cluster.head is not None and cluster.head.wal else None
     why = proof_gaps.unproven(cluster, forks) or force_new_cluster.unproven(cluster, members)
-    blank = Newest(log=highest, last=0, point=Point(index=0, revision=0, doubts=()), extra=(), others=(), unproven=None)
+    blank = LossBaseline(
+        log=highest, last=0, point=Point(index=0, revision=0, doubts=()), extra=(), others=(), unproven=None
+    )
     states = [(blank.point, False)]  # with whether some record of the db was altered
     for member in cluster.counted:
         if member.readable_db is None or not member.readable_db.sound or member.name in cluster.diverged:
             continue
-        altered = member.name in cluster.claims.altered
+        altered = member.name in cluster.db_checks.altered
         states.append(
             (Point(index=member.readable_db.applied_index, revision=member.readable_db.revision, doubts=()), altered)
         )
@@ -116,7 +118,7 @@ def newest_of(survey: Survey, cluster: Electorate, together: tuple[MergedLog, ..
             tail = merged.tail
             least = tail.revision - count(tail.writes)
             point = Point(index=tail.to_index, revision=tail.revision, doubts=tail.doubts, least=least)
-            states.append((point, merged.base in cluster.claims.altered))
+            states.append((point, merged.base in cluster.db_checks.altered))
     best, _ = max(states, key=lambda state: (state[0].index, not state[0].doubts, not state[1], state[0].revision))
     with_auth = survey.verified and any(map(_has_auth, cluster.counted))
     told = max(
@@ -145,11 +147,11 @@ def newest_of(survey: Survey, cluster: Electorate, together: tuple[MergedLog, ..
         if why
         else (*divergent_writes.later(cluster, members), *divergent_writes.earlier(cluster, members, untied))
     )
-    newest = Newest(
+    newest = LossBaseline(
         log=highest,
         last=last,
         point=best,
-        extra=minus(beyond, [Run(first=0, last=last)]) if highest else (),
+        extra=minus(beyond, [IndexRange(first=0, last=last)]) if highest else (),
         others=tuple(log for log in logs if log is not highest),
         unproven=why,
         apart=cluster.apart or divergent_writes.unread(cluster, forks, members) or back,
@@ -177,7 +179,7 @@ def _has_auth(member: MemberEvidence) -> bool:
     return in_db or (member.wal is not None and member.wal.auth_enabled_at > 0)
 
 
-def point_on(tail: Tail, db: DbEvidence, index: int) -> Point:
+def point_on(tail: ReplayResult, db: DbEvidence, index: int) -> Point:
     """The state after an entry of a tail."""
     if index >= tail.to_index:
         return Point(index=tail.to_index, revision=tail.revision, doubts=tail.doubts, least=db.revision)
@@ -186,7 +188,7 @@ def point_on(tail: Tail, db: DbEvidence, index: int) -> Point:
     )
 
 
-def shared_to(member: MemberEvidence, newest: Newest, to_index: int) -> int:
+def shared_to(member: MemberEvidence, newest: LossBaseline, to_index: int) -> int:
     """The last entry, up to ``to_index``, that a member's own history shares with the highest log.
 
     Two logs with the same term at an index are the same up to it. Where they then contradict each other, or this one
@@ -206,15 +208,15 @@ def shared_to(member: MemberEvidence, newest: Newest, to_index: int) -> int:
     return same if contradicts else to_index
 
 
-def behind(newest: Newest, index: int) -> tuple[int, tuple[str, ...]]:
+def behind(newest: LossBaseline, index: int) -> tuple[int, tuple[str, ...]]:
     """How many entries behind ``index``, up to the last known one, may be writes; and why that is no exact count."""
-    wanted = within([Run(first=index + 1, last=newest.last)], 0, newest.last)
+    wanted = within([IndexRange(first=index + 1, last=newest.last)], 0, newest.last)
     if newest.log is None or not (wanted or newest.extra):
         return count(wanted), ()
-    whole: Runs = ()
-    harmless: Runs = ()
+    whole: IndexSet = ()
+    harmless: IndexSet = ()
     for log in (newest.log, *newest.others):
-        here: Runs = tuple(Run(first=run.first, last=run.last) for run in log.runs)
+        here: IndexSet = tuple(IndexRange(first=run.first, last=run.last) for run in log.runs)
         if log is not newest.log:
             here = _agreeing(log, newest.log)
         whole = union(whole, here)
@@ -230,16 +232,18 @@ def behind(newest: Newest, index: int) -> tuple[int, tuple[str, ...]]:
     return count(maybe) + count(newest.extra), tuple(reasons)
 
 
-def _agreeing(log: LogEvidence, highest: LogEvidence) -> Runs:
+def _agreeing(log: LogEvidence, highest: LogEvidence) -> IndexSet:
     """The whole entries of a log that the highest log does not contradict."""
-    out: Runs = ()
+    out: IndexSet = ()
     for run in log.runs:
-        contradicted = [Run(first=other.first, last=other.last) for other in highest.runs if other.term != run.term]
-        out = union(out, minus([Run(first=run.first, last=run.last)], contradicted))
+        contradicted = [
+            IndexRange(first=other.first, last=other.last) for other in highest.runs if other.term != run.term
+        ]
+        out = union(out, minus([IndexRange(first=run.first, last=run.last)], contradicted))
     return out
 
 
-def loss_of(source: Point, shared: int, newest: Newest) -> Loss:
+def loss_of(source: Point, shared: int, newest: LossBaseline) -> Loss:
     """What a source loses that stands at ``source``, and shares the newest history up to the entry ``shared``."""
     if newest.log is None:
         why_not = "no log is left to tell what was written after a db was last saved"

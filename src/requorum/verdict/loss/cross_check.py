@@ -13,7 +13,7 @@ from bisect import bisect_left, bisect_right
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 
-from requorum.evidence.model import DbEvidence, Footing, Fork, LogEvidence, MemberEvidence, Survey
+from requorum.evidence.model import DbEvidence, Fork, LogEvidence, MemberEvidence, Survey, WalAlignment
 from requorum.verdict.model import Source, StartAsIs
 
 _Span = tuple[int, int]
@@ -218,7 +218,7 @@ def _same(name: str, other: str, survey: Survey) -> list[_Span]:
 def _contradicted(member: MemberEvidence) -> bool:
     """Whether a db's own log contradicts it."""
     footing = member.readable_db.footing if member.readable_db else None
-    return isinstance(footing, Footing) and footing.kind in ("refuted", "altered", "unclear")
+    return isinstance(footing, WalAlignment) and footing.kind in ("refuted", "altered", "unclear")
 
 
 def _size(spans: Sequence[_Span]) -> int:

@@ -8,16 +8,25 @@ from dataclasses import dataclass, replace
 from requorum.evidence import revision_bumps
 from requorum.evidence.leftovers import FoundFolder
 from requorum.evidence.majority import held_alone, writes_after
-from requorum.evidence.model import Comparison, DbEvidence, Footing, Fork, LogEvidence, MemberEvidence, Run, Survey
+from requorum.evidence.model import (
+    Comparison,
+    DbEvidence,
+    Fork,
+    IndexRange,
+    LogEvidence,
+    MemberEvidence,
+    Survey,
+    WalAlignment,
+)
 from requorum.evidence.ranges import count, union, within
 from requorum.evidence.timelines import agrees, fork_of, of_one_log, restored_at
 from requorum.verdict.cluster.cluster_id import of_these
-from requorum.verdict.cluster.view import Electorate
+from requorum.verdict.cluster.view import ClusterView
 from requorum.verdict.codes import Doubt, Reason
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Aside:
+class DivergentWrites:
     """What is held aside of the history that is followed, and ``what`` it is: at most ``writes``, behind entry ``fork`` - 1.
     ``db``: the db that lies with it, and ``term`` that of its last entry, where it is a folder beside a data dir."""
 
@@ -37,12 +46,12 @@ class Aside:
         )
 
 
-def beside(cluster: Electorate, last: int, survey: Survey) -> tuple[Aside, ...]:
+def beside(cluster: ClusterView, last: int, survey: Survey) -> tuple[DivergentWrites, ...]:
     """The folders beside data dirs that hold most of this cluster's log beyond all that the disks show, and most of what others
     wrote over: moved there, and forgotten. What the member itself holds now does not matter: it may have been wiped and booted
     since."""
-    beyond: list[Aside] = []
-    overwritten: list[Aside] = []
+    beyond: list[DivergentWrites] = []
+    overwritten: list[DivergentWrites] = []
     for member in survey.members:
         for folder in member.leftovers.folders if member.leftovers and cluster.cluster_id else ():
             if folder.cluster_id != cluster.cluster_id:
@@ -59,7 +68,9 @@ def beside(cluster: Electorate, last: int, survey: Survey) -> tuple[Aside, ...]:
     return tuple(max(found, key=lambda aside: (aside.writes, aside.names)) for found in (beyond, overwritten) if found)
 
 
-def _diverged_folder(member: MemberEvidence, folder: FoundFolder, cluster: Electorate, survey: Survey) -> Aside | None:
+def _diverged_folder(
+    member: MemberEvidence, folder: FoundFolder, cluster: ClusterView, survey: Survey
+) -> DivergentWrites | None:
     """Return what a leftover directory holds if its db is, or may be, on another timeline than the data dirs.
 
     A cluster that was re-bootstrapped or rolled back can reuse terms, so the directory's last term and index do not show that.
@@ -72,7 +83,7 @@ def _diverged_folder(member: MemberEvidence, folder: FoundFolder, cluster: Elect
         return None
     if not any(run.first <= folder.last_index for run in head.runs):
         return None
-    trusted = {one.name for one in cluster.counted} - cluster.claims.contradicted - set(cluster.diverged)
+    trusted = {one.name for one in cluster.counted} - cluster.db_checks.contradicted - set(cluster.diverged)
     compared = [
         (comparison.records_up_to, mine.value == other.value)
         for comparison in survey.compared
@@ -89,8 +100,8 @@ def _diverged_folder(member: MemberEvidence, folder: FoundFolder, cluster: Elect
     return replace(aside, writes=own + max(folder.last_index - db.consistent_index, 0))
 
 
-def _folder(member: MemberEvidence, folder: FoundFolder, fork: int, what: str) -> Aside:
-    return Aside(
+def _folder(member: MemberEvidence, folder: FoundFolder, fork: int, what: str) -> DivergentWrites:
+    return DivergentWrites(
         names=(f"{member.name}'s {folder.path}",),
         fork=fork,
         last=folder.last_index,
@@ -101,7 +112,7 @@ def _folder(member: MemberEvidence, folder: FoundFolder, fork: int, what: str) -
     )
 
 
-def _overwritten_from(member: MemberEvidence, folder: FoundFolder, cluster: Electorate) -> int:
+def _overwritten_from(member: MemberEvidence, folder: FoundFolder, cluster: ClusterView) -> int:
     """The first entry at the end of a member's earlier data that the highest log has in a later term; 0 for none. It may have
     been acknowledged: the member has voted since with an empty disk, under the same id."""
     own, head = member.wal, cluster.head.log if cluster.head is not None else None
@@ -116,8 +127,8 @@ def _overwritten_from(member: MemberEvidence, folder: FoundFolder, cluster: Elec
 
 
 def histories(
-    cluster: Electorate, forks: Sequence[Fork], compared: Sequence[Comparison], *, deposed: bool
-) -> tuple[Aside, ...]:
+    cluster: ClusterView, forks: Sequence[Fork], compared: Sequence[Comparison], *, deposed: bool
+) -> tuple[DivergentWrites, ...]:
     """What the disks of other histories hold; of those that agree with each other, the one that holds most. ``deposed``: also
     what deposed leaders' logs hold on their own."""
     head = cluster.head
@@ -142,7 +153,7 @@ def histories(
         else:
             group.append(member)
     out = [
-        Aside(
+        DivergentWrites(
             names=(member.wal.cut_off.path,),
             fork=member.wal.cut_off.fork,
             last=member.wal.cut_off.last,
@@ -159,7 +170,7 @@ def histories(
             index = _parted_from(member.wal, head, fork_of(member, head, forks)) if tied else 1
             told.append((index, *_held_from(member, member.wal, index, cluster, compared, tied=tied)))
         out.append(
-            Aside(
+            DivergentWrites(
                 names=tuple(sorted(member.name for member in group)),
                 fork=min(index for index, _, _ in told),
                 last=max(end for _, end, _ in told),
@@ -174,7 +185,7 @@ def _held_from(
     member: MemberEvidence,
     log: LogEvidence,
     index: int,
-    cluster: Electorate,
+    cluster: ClusterView,
     compared: Sequence[Comparison],
     *,
     tied: bool,
@@ -184,14 +195,17 @@ def _held_from(
     end, writes = _from(log, index)
     if member.readable_db and member.readable_db.sound:
         own, footing = _of_its_own(member, cluster, compared), member.readable_db.footing
-        known = isinstance(footing, Footing) and footing.kind in ("records", "start")  # else its index is a mere claim
+        known = isinstance(footing, WalAlignment) and footing.kind in (
+            "records",
+            "start",
+        )  # else its index is a mere claim
         held = member.readable_db.applied_index if known else 0
         if log.restored_at or (held and not (own and tied)):
             return end, own + _from(log, max(index, held + 1))[1]
     return end, writes + _behind_its_log(member, cluster, max(end, index - 1))
 
 
-def _behind_its_log(member: MemberEvidence, cluster: Electorate, end: int) -> int:
+def _behind_its_log(member: MemberEvidence, cluster: ClusterView, end: int) -> int:
     """How many writes a db may hold that its log, which ends at an entry, lacks; of an index that something contradicts no more
     than it has revisions."""
     if counted := index_counted(member, cluster):
@@ -201,7 +215,7 @@ def _behind_its_log(member: MemberEvidence, cluster: Electorate, end: int) -> in
     return max(min(member.readable_db.applied_index - end, member.readable_db.last_revision - 1), 0)
 
 
-def unread(cluster: Electorate, forks: Sequence[Fork], members: Sequence[MemberEvidence]) -> Doubt | None:
+def unread(cluster: ClusterView, forks: Sequence[Fork], members: Sequence[MemberEvidence]) -> Doubt | None:
     """That another history, or a cluster that one of these became, goes on behind what can be read of its log: nobody can tell
     how much was acknowledged there."""
     for member in later(cluster, members):
@@ -233,8 +247,8 @@ def _parted_from(log: LogEvidence, head: MemberEvidence, fork: int) -> int:
 
 
 def strangers(
-    cluster: Electorate, members: Sequence[MemberEvidence], compared: Sequence[Comparison]
-) -> tuple[Aside, ...]:
+    cluster: ClusterView, members: Sequence[MemberEvidence], compared: Sequence[Comparison]
+) -> tuple[DivergentWrites, ...]:
     """What the disks of other clusters hold: a member that was emptied, or restored by itself, and then served."""
     out = []
     for member in members:
@@ -252,11 +266,11 @@ def strangers(
             writes = _from(member.wal, max(index, member.readable_db.applied_index + 1))[1]
             writes += _of_its_own(member, cluster, compared)
         what = "is another cluster's, and holds what was written to it"
-        out.append(Aside(names=(member.name,), fork=index, last=last, writes=writes, what=what))
+        out.append(DivergentWrites(names=(member.name,), fork=index, last=last, writes=writes, what=what))
     return tuple(out)
 
 
-def _differs_by(revision: int, member: MemberEvidence, cluster: Electorate, compared: Sequence[Comparison]) -> bool:
+def _differs_by(revision: int, member: MemberEvidence, cluster: ClusterView, compared: Sequence[Comparison]) -> bool:
     """Return whether a comparison up to ``revision`` or less shows other records in the member's db than in the cluster's."""
     own = {other.name for other in cluster.counted}
     for comparison in compared:
@@ -267,7 +281,7 @@ def _differs_by(revision: int, member: MemberEvidence, cluster: Electorate, comp
     return False
 
 
-def later(cluster: Electorate, members: Sequence[MemberEvidence]) -> tuple[MemberEvidence, ...]:
+def later(cluster: ClusterView, members: Sequence[MemberEvidence]) -> tuple[MemberEvidence, ...]:
     """The members that became another cluster, and served as one, after this one had stopped: what clients wrote there since is
     nowhere else, however well this one is proven. By itself only a cluster of one serves; others, and one that this cluster was
     rebuilt from, are of an earlier life."""
@@ -292,7 +306,7 @@ def later(cluster: Electorate, members: Sequence[MemberEvidence]) -> tuple[Membe
 
 
 def earlier(
-    cluster: Electorate, members: Sequence[MemberEvidence], untied: Sequence[Comparison]
+    cluster: ClusterView, members: Sequence[MemberEvidence], untied: Sequence[Comparison]
 ) -> tuple[MemberEvidence, ...]:
     """The disks of another cluster of these members, while this one is young: its log still shows how it began, restored or
     empty. Who began it may not have known what they hold. An older one has long been what clients write to; then only those
@@ -320,7 +334,7 @@ def _without_log(member: MemberEvidence, known: Collection[int], stopped: str) -
     return len(db.peers) == 1 and db.peers[0].id not in known and db.modified > stopped
 
 
-def gone(cluster: Electorate, compared: Sequence[Comparison]) -> tuple[Aside, ...]:
+def gone(cluster: ClusterView, compared: Sequence[Comparison]) -> tuple[DivergentWrites, ...]:
     """What the dbs of members that are none any more may hold, and nothing of this history does. One whose records are all what
     its log wrote holds nothing else, as far as the highest log goes."""
     out = []
@@ -333,12 +347,14 @@ def gone(cluster: Electorate, compared: Sequence[Comparison]) -> tuple[Aside, ..
             what = "is no member any more, and has a db that may hold what the others do not,"
             index = member.readable_db.applied_index if member.readable_db else 0
             out.append(
-                Aside(names=(member.name,), fork=max(index - writes, 0) + 1, last=index, writes=writes, what=what)
+                DivergentWrites(
+                    names=(member.name,), fork=max(index - writes, 0) + 1, last=index, writes=writes, what=what
+                )
             )
     return tuple(out)
 
 
-def _of_its_own(member: MemberEvidence, cluster: Electorate, compared: Sequence[Comparison]) -> int:
+def _of_its_own(member: MemberEvidence, cluster: ClusterView, compared: Sequence[Comparison]) -> int:
     """How many writes a restored db may hold that no disk of the cluster does: those behind the last revision up to which it is
     known to hold the same as one of theirs."""
     shared = _shared(member, cluster, compared)
@@ -346,9 +362,9 @@ def _of_its_own(member: MemberEvidence, cluster: Electorate, compared: Sequence[
     return revision_bumps.writes_between(shared, last, revision_bumps.of_member(member))
 
 
-def _shared(member: MemberEvidence, cluster: Electorate, compared: Sequence[Comparison]) -> int:
+def _shared(member: MemberEvidence, cluster: ClusterView, compared: Sequence[Comparison]) -> int:
     """The last revision up to which a db is known to hold the same as one of the cluster; 1, an empty store, where nothing is."""
-    own = {other.name for other in cluster.counted} - cluster.claims.contradicted - set(cluster.diverged)
+    own = {other.name for other in cluster.counted} - cluster.db_checks.contradicted - set(cluster.diverged)
     shared = 1
     for comparison in compared:
         mine = [stand.value for stand in comparison.stands if stand.member == member.name]
@@ -361,15 +377,15 @@ def _shared(member: MemberEvidence, cluster: Electorate, compared: Sequence[Comp
 def _from(log: LogEvidence, index: int) -> tuple[int, int]:
     """The last entry of a log, and how many from one on may be writes."""
     end = max([log.last_index, *(run.last for run in log.unreadable)])
-    untold = [Run(first=index, last=min(end, log.classified_above))] if index <= log.classified_above else []
+    untold = [IndexRange(first=index, last=min(end, log.classified_above))] if index <= log.classified_above else []
     return end, count(union(within(log.possible_writes, index, end), within(log.unreadable, index, end), untold))
 
 
-def index_counted(member: MemberEvidence, cluster: Electorate) -> int:
+def index_counted(member: MemberEvidence, cluster: ClusterView) -> int:
     """The index up to which a db's data goes, as far as it may move the yardstick: 0 for one that is not sound, or that
     something contradicts."""
     if member.readable_db is None or not member.readable_db.sound:
         return 0
-    if member.name in cluster.diverged or member.name in cluster.claims.unfit:
+    if member.name in cluster.diverged or member.name in cluster.db_checks.unfit:
         return 0
     return member.readable_db.applied_index

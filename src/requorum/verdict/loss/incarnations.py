@@ -1,22 +1,22 @@
 """Which dbs are of another life of the cluster than the logs that are left, and may hold what those do not."""
 
 from requorum.evidence.model import DbEvidence, LogEvidence, MemberEvidence
-from requorum.verdict.cluster.view import Electorate
-from requorum.verdict.loss.baseline import Newest
+from requorum.verdict.cluster.view import ClusterView
+from requorum.verdict.loss.baseline import LossBaseline
 
 
-def of_another_life(cluster: Electorate, newest: Newest) -> dict[str, str]:
+def of_another_life(cluster: ClusterView, newest: LossBaseline) -> dict[str, str]:
     """The members whose dbs may hold what the logs that are left do not, with the reason: dbs that do not count, and dbs
     without a log that are of another term than the highest log is where they end. Where the logs prove that all that was
     acknowledged is in them, one that was restored beside the others, or forced to be alone, is told of elsewhere."""
     out = {}
-    known = {*cluster.claims.elsewhere}
-    known |= set() if newest.unproven else {*cluster.claims.joined, *cluster.claims.forced}
+    known = {*cluster.db_checks.elsewhere}
+    known |= set() if newest.unproven else {*cluster.db_checks.joined, *cluster.db_checks.forced}
     for member in cluster.counted:
         db = member.db
         if not isinstance(db, DbEvidence) or not db.sound or member.name in known:
             continue
-        if why := cluster.claims.refuted.get(member.name, ""):
+        if why := cluster.db_checks.refuted.get(member.name, ""):
             out[member.name] = _does_not_count(member, why)
         elif why := another_term(member, newest):
             out[member.name] = why
@@ -42,13 +42,13 @@ def _does_not_count(member: MemberEvidence, why: str) -> str:
     return f"{member.name}'s db does not count, and may hold what nothing else does: {why}"
 
 
-def _joined_beyond(member: MemberEvidence, cluster: Electorate) -> str:
+def _joined_beyond(member: MemberEvidence, cluster: ClusterView) -> str:
     """A member that was emptied and joined again, and whose log goes on where this one, which its own db has left behind, ends:
     it may have voted for another leader there. Empty where there is none."""
     own, db = member.log, member.db
     if not isinstance(own, LogEvidence) or not isinstance(db, DbEvidence) or db.consistent_index <= own.last_index:
         return ""
-    emptied = [other for other in cluster.counted if other.name in cluster.seen.excluded and other is not member]
+    emptied = [other for other in cluster.counted if other.name in cluster.wal_checks.excluded and other is not member]
     return next(
         (
             other.name
@@ -59,7 +59,7 @@ def _joined_beyond(member: MemberEvidence, cluster: Electorate) -> str:
     )
 
 
-def another_term(member: MemberEvidence, newest: Newest) -> str:
+def another_term(member: MemberEvidence, newest: LossBaseline) -> str:
     """That a db that goes beyond its own log is of another term than the highest one is there: it tells another history."""
     db, log, own = member.db, newest.log, member.log
     if log is None or not isinstance(db, DbEvidence):

@@ -10,12 +10,12 @@ from requorum.evidence.model import DbEvidence, Fork, LogEvidence, MemberEvidenc
 from requorum.evidence.timelines import fork_of
 from requorum.verdict.cluster import force_new_cluster, shutdown_record
 from requorum.verdict.cluster.identity import member_id
-from requorum.verdict.cluster.view import Electorate
+from requorum.verdict.cluster.view import ClusterView
 from requorum.verdict.cluster.wal_checks import enough, majority, may_have_reached, needed, read_to_end, runs_now
 from requorum.verdict.codes import Doubt, Reason
 
 
-def unproven(cluster: Electorate, forks: Sequence[Fork]) -> Doubt | None:
+def unproven(cluster: ClusterView, forks: Sequence[Fork]) -> Doubt | None:
     """Why there may be acknowledged writes that no surveyed disk shows; None when there cannot be."""
     if not cluster.voters:
         return Reason("no-voter-set", "no log tells who votes")
@@ -34,7 +34,7 @@ def unproven(cluster: Electorate, forks: Sequence[Fork]) -> Doubt | None:
     return _committed_elsewhere(cluster, forks) or _applied_elsewhere(cluster)
 
 
-def _applied_elsewhere(cluster: Electorate) -> Doubt | None:
+def _applied_elsewhere(cluster: ClusterView) -> Doubt | None:
     """That a db which is ahead of its own log, or has none, has applied what the history that is followed does not have, or what
     too few of its voters' logs go on to: it was committed, and disks went back in time, or were emptied."""
     head = cluster.head.wal if cluster.head is not None and cluster.head.wal else None
@@ -46,7 +46,7 @@ def _applied_elsewhere(cluster: Electorate) -> Doubt | None:
             continue
         if isinstance(own, LogEvidence) and own.last_index >= db.applied_index:
             continue
-        if holder.name in cluster.claims.contradicted or holder.name in cluster.diverged:
+        if holder.name in cluster.db_checks.contradicted or holder.name in cluster.diverged:
             continue
         later = min((run.first for run in head.runs if run.term > db.term), default=0) if db.term else 0
         if later and later <= db.applied_index:
@@ -72,7 +72,7 @@ def _applied_elsewhere(cluster: Electorate) -> Doubt | None:
     return None
 
 
-def _removed_since(cluster: Electorate, voter_set: VoterSet) -> set[int]:
+def _removed_since(cluster: ClusterView, voter_set: VoterSet) -> set[int]:
     """Voters of a set that were removed later, and whose logs hold this history up to their removal and beyond no end of it:
     what they held is known."""
     head = cluster.head.wal if cluster.head is not None and cluster.head.wal else None
@@ -90,7 +90,7 @@ def _removed_since(cluster: Electorate, voter_set: VoterSet) -> set[int]:
     return out
 
 
-def _committed_elsewhere(cluster: Electorate, forks: Sequence[Fork]) -> Doubt | None:
+def _committed_elsewhere(cluster: ClusterView, forks: Sequence[Fork]) -> Doubt | None:
     """That of two histories one was committed by voters whose logs tell the other now, or that were emptied: then disks went back
     in time, and what they had held besides nobody knows. None where it was committed without them. One that was forced to be
     alone shows itself that it threw its end away."""
@@ -128,7 +128,7 @@ def _lacks(member: MemberEvidence, knows: MemberEvidence, forks: Sequence[Fork])
     return member.wal.last_index < knows.wal.commit and not may_have_reached(member, knows.wal.commit)
 
 
-def _before_forks(cluster: Electorate, forks: Sequence[Fork]) -> tuple[VoterSet, ...]:
+def _before_forks(cluster: ClusterView, forks: Sequence[Fork]) -> tuple[VoterSet, ...]:
     """Who voted where other histories leave this one: a history that has made its own voters proves nothing by them."""
     if cluster.head is None or cluster.head.wal is None:
         return ()
@@ -140,7 +140,7 @@ def _before_forks(cluster: Electorate, forks: Sequence[Fork]) -> tuple[VoterSet,
     return tuple(out)
 
 
-def supported(cluster: Electorate, forks: Sequence[Fork]) -> bool:
+def supported(cluster: ClusterView, forks: Sequence[Fork]) -> bool:
     """Whether a majority of those who voted before other histories left this one holds it."""
     bases = _before_forks(cluster, forks)
     return bool(bases) and all(
@@ -148,7 +148,7 @@ def supported(cluster: Electorate, forks: Sequence[Fork]) -> bool:
     )
 
 
-def before_its_commit(cluster: Electorate, reached: int) -> Doubt | None:
+def before_its_commit(cluster: ClusterView, reached: int) -> Doubt | None:
     """That a log ends, with nothing broken there, before an entry which its own member knew to be committed, and no disk has:
     what came behind that entry nobody knows. ``reached``: the last entry that is known from elsewhere."""
     with_logs = [member for member in cluster.counted if member.wal]
@@ -169,14 +169,14 @@ def _log(member: MemberEvidence) -> LogEvidence:
     return member.wal
 
 
-def behind_a_cut(cluster: Electorate, told: int) -> tuple[int, Doubt | None]:
+def behind_a_cut(cluster: ClusterView, told: int) -> tuple[int, Doubt | None]:
     """What a db holds that nothing else tells (``told``: the revision that all else comes to), because etcd's own repair has cut
     off the end of its log: to what is left of that it looks altered."""
     held = [
         (member.readable_db.last_revision, member.name)
         for member in cluster.counted
         if member.readable_db
-        and member.name in cluster.claims.altered
+        and member.name in cluster.db_checks.altered
         and member.leftovers
         and any(file.kind == CUT_OFF_LOG for file in member.leftovers.files)
     ]
@@ -192,7 +192,7 @@ def behind_a_cut(cluster: Electorate, told: int) -> tuple[int, Doubt | None]:
     )
 
 
-def removed_member_ahead(cluster: Electorate, reach: int) -> Doubt | None:
+def removed_member_ahead(cluster: ClusterView, reach: int) -> Doubt | None:
     """Find a removed member whose db is beyond ``reach``, the highest revision that the cluster's own disks lead to.
 
     A member that leaves in the ordinary way is never ahead, so it was forced out, or it ran on other data.
@@ -201,13 +201,13 @@ def removed_member_ahead(cluster: Electorate, reach: int) -> Doubt | None:
         if member.readable_db and member.readable_db.sound and member.readable_db.last_revision > reach:
             return Reason(
                 "removed-member-ahead",
-                f"{member.name} was removed from the cluster, but its db is at revision {member.readable_db.last_revision} and the "
-                f"remaining members reach only {reach}",
+                f"{member.name} was removed from the cluster, but its db is at revision {member.readable_db.last_revision} "
+                f"and the remaining members reach only {reach}",
             )
     return None
 
 
-def beyond_the_logs(cluster: Electorate, last: int, reach: int) -> Doubt | None:
+def beyond_the_logs(cluster: ClusterView, last: int, reach: int) -> Doubt | None:
     """That a db without a log goes further than all that is followed, by its index (beyond entry ``last``) and by its revision
     (beyond ``reach``), and holds other records: it was put there, and served since."""
     for member in cluster.counted:
@@ -223,7 +223,7 @@ def beyond_the_logs(cluster: Electorate, last: int, reach: int) -> Doubt | None:
     return None
 
 
-def before_a_restore(cluster: Electorate, members: Sequence[MemberEvidence], reach: int) -> Doubt | None:
+def before_a_restore(cluster: ClusterView, members: Sequence[MemberEvidence], reach: int) -> Doubt | None:
     """Whether data from before a restore lies beside these disks, and may hold more than they do. A restore makes new ids, so
     its entries cannot be compared with these logs; that it is of the same members their peer URLs tell."""
     if not any(member.wal and member.wal.restored_at for member in cluster.counted):
@@ -257,7 +257,7 @@ def before_a_restore(cluster: Electorate, members: Sequence[MemberEvidence], rea
     )
 
 
-def own_words(cluster: Electorate, what: Literal["index", "revision"]) -> tuple[int, str]:
+def own_words(cluster: ClusterView, what: Literal["index", "revision"]) -> tuple[int, str]:
     """How far the members that count had come, by what their etcds wrote in their own logs since they were started last, and
     whose words those are; 0 where none says anything. One that runs has gone on since its files were read; one that was made
     anew in its first term has not been started since, and one that wrote under another id was another member then (a recovery
@@ -269,7 +269,7 @@ def own_words(cluster: Electorate, what: Literal["index", "revision"]) -> tuple[
         and member.wal
         and member.wal.last_term > 1
         and member.leftovers.written.member_id == member.wal.member_id
-        and member.name not in cluster.claims.forced  # a cluster of one commits by itself
+        and member.name not in cluster.db_checks.forced  # a cluster of one commits by itself
         and not runs_now(member)
     ]
     certificate = shutdown_record.in_force(cluster.counted)

@@ -6,23 +6,23 @@ from dataclasses import replace
 from requorum.evidence.merge_plan import last_shared
 from requorum.evidence.timelines import known_commit
 from requorum.verdict.cluster.identity import member_id
-from requorum.verdict.cluster.view import Electorate
+from requorum.verdict.cluster.view import ClusterView
 from requorum.verdict.cluster.wal_checks import enough, read_to_end
 from requorum.verdict.codes import Reason, text_of
-from requorum.verdict.loss.baseline import Newest, behind
-from requorum.verdict.model import Basis, Loss, Witness
+from requorum.verdict.loss.baseline import LossBaseline, behind
+from requorum.verdict.model import Loss, QuorumProof, WalSummary
 
 ASSUMPTION = "assumed: each disk kept what it had fsynced"
 
 
-def basis(newest: Newest, cluster: Electorate) -> Basis | None:
+def basis(newest: LossBaseline, cluster: ClusterView) -> QuorumProof | None:
     """What the logs prove; None where there is no log."""
     logs = [(member, member.wal) for member in cluster.counted if member.wal]
     if newest.log is None:
         return None
-    highest, excluded = newest.log, cluster.seen.excluded
+    highest, excluded = newest.log, cluster.wal_checks.excluded
     witnesses = tuple(
-        Witness(
+        WalSummary(
             member=member.name,
             votes=member_id(member) in cluster.voters,
             term=log.last_term,
@@ -36,7 +36,7 @@ def basis(newest: Newest, cluster: Electorate) -> Basis | None:
         for member, log in logs
     )
     committed = max([log.commit for _, log in logs] + [known_commit(member) for member, _ in logs], default=0)
-    return Basis(
+    return QuorumProof(
         follows=next(member.name for member, log in logs if log is highest),
         voters=len(cluster.voters),
         needed=enough(len(cluster.voters)),
@@ -44,8 +44,8 @@ def basis(newest: Newest, cluster: Electorate) -> Basis | None:
         witnesses=witnesses,
         unproven=text_of(newest.doubted),
         unproven_code=newest.doubted.code if newest.doubted else "",
-        assumption=_assumption(cluster.seen.suspects),
-        suspects=cluster.seen.suspects,
+        assumption=_assumption(cluster.wal_checks.suspects),
+        suspects=cluster.wal_checks.suspects,
         apart=text_of(newest.apart),
         apart_code=newest.apart.code if newest.apart else "",
         committed=committed,
@@ -55,7 +55,7 @@ def basis(newest: Newest, cluster: Electorate) -> Basis | None:
     )
 
 
-def start_loss(found: Basis | None) -> Loss:
+def start_loss(found: QuorumProof | None) -> Loss:
     """What is lost where the members start on their own disks."""
     loss = Loss(at_most=0, exact=True, why=(), unproven="")
     if found is None:

@@ -7,11 +7,11 @@ reason to rebuild what can start.
 
 from dataclasses import replace
 
-from requorum.evidence.model import LogEvidence, MemberEvidence, Survey, Tail, TermRun
+from requorum.evidence.model import LogEvidence, MemberEvidence, ReplayResult, Survey, TermRange
 from requorum.evidence.ranges import within
 from requorum.evidence.timelines import known_commit
 from requorum.verdict.cluster.identity import member_id
-from requorum.verdict.cluster.view import Electorate
+from requorum.verdict.cluster.view import ClusterView
 from requorum.verdict.cluster.wal_checks import enough, may_have_reached, runs_now, unreadable_behind
 from requorum.verdict.loss.baseline import point_on
 from requorum.verdict.loss.divergent_writes import index_counted
@@ -19,7 +19,7 @@ from requorum.verdict.loss.proof_gaps import own_words
 from requorum.verdict.model import Finding
 
 
-def taken_off(survey: Survey, cluster: Electorate) -> tuple[Survey, tuple[Finding, ...]]:
+def taken_off(survey: Survey, cluster: ClusterView) -> tuple[Survey, tuple[Finding, ...]]:
     """The survey without such ends, and what is said of them; as it is where there are none."""
     findings = []
     for member in cluster.counted:
@@ -37,13 +37,13 @@ def taken_off(survey: Survey, cluster: Electorate) -> tuple[Survey, tuple[Findin
     return survey, tuple(findings)
 
 
-def _last_heard(holder: MemberEvidence, log: LogEvidence, cluster: Electorate) -> int:
+def _last_heard(holder: MemberEvidence, log: LogEvidence, cluster: ClusterView) -> int:
     """The last entry of a log that anybody else has, where what comes behind it is damaged and was never acknowledged;
     0 for anything else."""
     others = [
         member.wal
         for member in cluster.counted
-        if member is not holder and member.name not in cluster.seen.excluded and member.wal
+        if member is not holder and member.name not in cluster.wal_checks.excluded and member.wal
     ]
     best = max((other.last for other in others), default=(0, 0))
     ends = max([log.last_index, *(run.last for run in log.unreadable)])
@@ -71,7 +71,7 @@ def _ending_at(member: MemberEvidence, last: int) -> MemberEvidence:
     log, tail = member.log, member.tail
     assert isinstance(log, LogEvidence)
     runs = tuple(
-        TermRun(first=run.first, last=min(run.last, last), term=run.term) for run in log.runs if run.first <= last
+        TermRange(first=run.first, last=min(run.last, last), term=run.term) for run in log.runs if run.first <= last
     )
     log = replace(
         log,
@@ -82,7 +82,7 @@ def _ending_at(member: MemberEvidence, last: int) -> MemberEvidence:
         unreadable=within(log.unreadable, 0, last),
         voter_sets=tuple(voter_set for voter_set in log.voter_sets if voter_set.index <= last),
     )
-    if isinstance(tail, Tail) and tail.to_index > last and member.readable_db:
+    if isinstance(tail, ReplayResult) and tail.to_index > last and member.readable_db:
         revision = point_on(tail, member.readable_db, last).revision
         tail = replace(
             tail, to_index=last, to_term=runs[-1].term, revision=revision, writes=within(tail.writes, 0, last)

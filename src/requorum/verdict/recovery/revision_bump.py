@@ -4,14 +4,14 @@ from dataclasses import replace
 
 from requorum.evidence.revision_bumps import LEAST_BUMP
 from requorum.verdict.cluster.identity import member_id
-from requorum.verdict.cluster.view import Electorate
-from requorum.verdict.loss.baseline import Newest
+from requorum.verdict.cluster.view import ClusterView
+from requorum.verdict.loss.baseline import LossBaseline
 from requorum.verdict.model import Loss, Source
 
 BLIND_BUMP = 1_000_000_000
 
 
-def bump_for(loss: Loss, index: int, newest: Newest, cluster: Electorate) -> int:
+def bump_for(loss: Loss, index: int, newest: LossBaseline, cluster: ClusterView) -> int:
     """What to add to the revision so that none that was ever given out is given out again: nothing when it goes on."""
     if loss.proven_none:
         return 0
@@ -23,7 +23,7 @@ def bump_for(loss: Loss, index: int, newest: Newest, cluster: Electorate) -> int
     return max(LEAST_BUMP, -(-12 * (highest - index) // 10))
 
 
-def past_earlier_bumps(source: Source, newest: Newest) -> Source:
+def past_earlier_bumps(source: Source, newest: LossBaseline) -> Source:
     """Return a source whose bump also covers an earlier bump between its revision and the disks'. No log has entries for that."""
     gap = newest.point.revision - source.revision
     return replace(source, bump=source.bump + gap) if source.bump and gap >= LEAST_BUMP else source

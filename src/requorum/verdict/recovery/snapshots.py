@@ -4,11 +4,11 @@ from dataclasses import replace
 
 from requorum.evidence import revision_bumps
 from requorum.evidence.model import NOTHING, Comparison, DbEvidence, SnapshotEvidence, Survey
-from requorum.verdict.cluster.view import Electorate
+from requorum.verdict.cluster.view import ClusterView
 from requorum.verdict.codes import Reason
 from requorum.verdict.explain import rolled_back
-from requorum.verdict.loss.baseline import Newest, Point, behind, loss_of
-from requorum.verdict.loss.divergent_writes import Aside
+from requorum.verdict.loss.baseline import LossBaseline, Point, behind, loss_of
+from requorum.verdict.loss.divergent_writes import DivergentWrites
 from requorum.verdict.model import Finding, Level, Loss, Source
 from requorum.verdict.recovery.revision_bump import BLIND_BUMP, bump_for
 
@@ -21,7 +21,7 @@ _FORGOT_ITS_VOTE = ("rejoined", "re-bootstrapped", "copy-ahead", "leftover-ahead
 
 
 def from_snapshots(
-    survey: Survey, newest: Newest, cluster: Electorate, findings: list[Finding]
+    survey: Survey, newest: LossBaseline, cluster: ClusterView, findings: list[Finding]
 ) -> tuple[int, int, int, list[Source]]:
     """Return how many revisions the newest snapshot is ahead of every disk, how many of its writes the disks may lack, how many
     writes they may lack of a snapshot that is not ahead, and the snapshots as sources.
@@ -98,7 +98,7 @@ def _ahead(snapshot: SnapshotEvidence, revisions: str, run: str) -> Finding:
     return Finding(code="snapshot-ahead", level="danger", subject=snapshot.path, text=text)
 
 
-def _unconfirmed(db: DbEvidence, survey: Survey, cluster: Electorate, newest: Newest) -> str:
+def _unconfirmed(db: DbEvidence, survey: Survey, cluster: ClusterView, newest: LossBaseline) -> str:
     """Return a member that may have voted twice, if a snapshot has writes that no db has applied; otherwise an empty string.
 
     Only index and term tie those writes to the WALs. That is enough while each term has one leader, but a member that has
@@ -111,10 +111,10 @@ def _unconfirmed(db: DbEvidence, survey: Survey, cluster: Electorate, newest: Ne
     ]
     if not survey.verified or newest.log is None or db.revision <= max(applied, default=1):
         return ""
-    return min((name for name, why in cluster.seen.excluded.items() if why.code in _FORGOT_ITS_VOTE), default="")
+    return min((name for name, why in cluster.wal_checks.excluded.items() if why.code in _FORGOT_ITS_VOTE), default="")
 
 
-def _may_be_torn(snapshot: SnapshotEvidence, db: DbEvidence, survey: Survey, cluster: Electorate) -> bool:
+def _may_be_torn(snapshot: SnapshotEvidence, db: DbEvidence, survey: Survey, cluster: ClusterView) -> bool:
     """Whether a db was copied by somebody, nobody knows when: pages of different moments may make a whole tree that lacks most of
     the records. Not one that was found where a stopped member left it, nor one that holds what a disk does."""
     sealed = db.status is not None and db.status.trailer
@@ -122,13 +122,13 @@ def _may_be_torn(snapshot: SnapshotEvidence, db: DbEvidence, survey: Survey, clu
     return survey.verified and not sealed and not snapshot.found and not compared
 
 
-def _goes_up_to(aside: Aside, snapshot: SnapshotEvidence, db: DbEvidence) -> bool:
+def _goes_up_to(aside: DivergentWrites, snapshot: SnapshotEvidence, db: DbEvidence) -> bool:
     """Whether what lies in a folder beside a data dir goes on from a snapshot: that is its db, or an entry that its log has, by
     index and term."""
     return aside.db == snapshot.path or (0 < db.term == aside.term and db.consistent_index <= aside.last)
 
 
-def _another_life(snapshot: SnapshotEvidence, survey: Survey, cluster: Electorate, *, ahead: bool) -> str:
+def _another_life(snapshot: SnapshotEvidence, survey: Survey, cluster: ClusterView, *, ahead: bool) -> str:
     """Why a snapshot is not of the history that the disks tell, although it is of these members, or may not be; empty where it
     is: a cluster that was made anew begins at revision 1 again. One member that holds the same is enough.
 
@@ -138,7 +138,7 @@ def _another_life(snapshot: SnapshotEvidence, survey: Survey, cluster: Electorat
     if any(comparison.agreed for comparison in comparisons):
         return ""
     if not ahead:
-        doubtful = cluster.claims.contradicted
+        doubtful = cluster.db_checks.contradicted
         comparisons = [one for one in comparisons if not any(stand.member in doubtful for stand in one.stands)]
     if not comparisons:
         return ""
@@ -149,7 +149,7 @@ def _another_life(snapshot: SnapshotEvidence, survey: Survey, cluster: Electorat
     return f"it is of another life of this cluster: {comparisons[0].what} are not those of the disks"
 
 
-def _out_of_order(db: DbEvidence, newest: Newest, alike: int) -> str:
+def _out_of_order(db: DbEvidence, newest: LossBaseline, alike: int) -> str:
     """Return why a snapshot cannot be a state of the WALs, where the dbs could only be compared up to revision ``alike``."""
     point, runs = newest.point, newest.log.runs if newest.log else ()
     if not 0 < alike < db.revision <= point.revision or point.doubts:
@@ -163,7 +163,7 @@ def _out_of_order(db: DbEvidence, newest: Newest, alike: int) -> str:
     return ""
 
 
-def _held_against(snapshot: SnapshotEvidence, survey: Survey, cluster: Electorate) -> list[Comparison]:
+def _held_against(snapshot: SnapshotEvidence, survey: Survey, cluster: ClusterView) -> list[Comparison]:
     """What the members that count hold, compared with a snapshot."""
     names = {snapshot.name, *(member.name for member in cluster.counted)} - set(cluster.diverged)
     comparisons = [
@@ -175,7 +175,7 @@ def _held_against(snapshot: SnapshotEvidence, survey: Survey, cluster: Electorat
 
 
 def _usable(
-    snapshot: SnapshotEvidence, survey: Survey, cluster: Electorate, findings: list[Finding]
+    snapshot: SnapshotEvidence, survey: Survey, cluster: ClusterView, findings: list[Finding]
 ) -> DbEvidence | None:
     """The db of a snapshot that can be read, and is of these members; one that is not sound has a wrong checksum, and no more."""
     db = snapshot.db
@@ -230,7 +230,7 @@ def _of_snapshot(snapshot: SnapshotEvidence, db: DbEvidence, loss: Loss, bump: i
     )
 
 
-def _alike(snapshot: SnapshotEvidence, survey: Survey, cluster: Electorate, newest: Newest) -> int:
+def _alike(snapshot: SnapshotEvidence, survey: Survey, cluster: ClusterView, newest: LossBaseline) -> int:
     """Up to which revision a snapshot holds what a disk holds; 0 where that is not known. A quick survey compares nothing: there
     it is taken for one of this cluster's."""
     if not survey.verified:
@@ -241,7 +241,7 @@ def _alike(snapshot: SnapshotEvidence, survey: Survey, cluster: Electorate, newe
     )
 
 
-def _snapshot_loss(db: DbEvidence, newest: Newest, alike: int) -> Loss:
+def _snapshot_loss(db: DbEvidence, newest: LossBaseline, alike: int) -> Loss:
     """A snapshot's index may be of another life of the cluster: only its revision can be compared, and the records up to the
     revision ``alike`` are those of a disk."""
     if newest.point.revision and db.revision > newest.point.revision and alike > 1:
@@ -254,7 +254,7 @@ def _snapshot_loss(db: DbEvidence, newest: Newest, alike: int) -> Loss:
     return Loss(at_most=lost, exact=False, why=(*why, *reasons), unproven="").doubted(newest.doubted)
 
 
-def known_peers(survey: Survey, cluster: Electorate) -> set[str]:
+def known_peers(survey: Survey, cluster: ClusterView) -> set[str]:
     """The peer URLs of this cluster, from its configurations and its dbs."""
     urls: set[str] = set()
     for member in survey.members:

@@ -3,10 +3,10 @@
 from collections.abc import Mapping
 from dataclasses import replace
 
-from requorum.evidence.model import DbEvidence, MemberEvidence, MergedLog, Survey, Tail
-from requorum.verdict.cluster.view import Electorate
+from requorum.evidence.model import DbEvidence, MemberEvidence, MergedLog, ReplayResult, Survey
+from requorum.verdict.cluster.view import ClusterView
 from requorum.verdict.codes import Doubt, Reason, text_of
-from requorum.verdict.loss.baseline import Newest, Point, loss_of, point_on, shared_to
+from requorum.verdict.loss.baseline import LossBaseline, Point, loss_of, point_on, shared_to
 from requorum.verdict.loss.incarnations import another_term, of_another_life
 from requorum.verdict.loss.proof_gaps import own_words
 from requorum.verdict.model import BARE_DB, MERGED_LOG, OWN_LOG, SNAPSHOT, Finding, Loss, Source
@@ -17,7 +17,7 @@ _ORDER = {OWN_LOG: 0, MERGED_LOG: 1, BARE_DB: 2, SNAPSHOT: 3}
 
 
 def ranked(
-    survey: Survey, cluster: Electorate, together: tuple[MergedLog, ...], newest: Newest
+    survey: Survey, cluster: ClusterView, together: tuple[MergedLog, ...], newest: LossBaseline
 ) -> tuple[tuple[Source, ...], tuple[Finding, ...]]:
     """All sources, the one that loses least first; ties go to what is proven, then to the plainer kind."""
     findings: list[Finding] = []
@@ -71,12 +71,12 @@ def ranked(
     sources += [
         last_resort(
             member,
-            Reason("db-contradicted", f"its db contradicts what is checked: {cluster.claims.refuted[member.name]}"),
+            Reason("db-contradicted", f"its db contradicts what is checked: {cluster.db_checks.refuted[member.name]}"),
         )
         for member in cluster.counted
-        if member.name in cluster.claims.refuted and member.readable_db
+        if member.name in cluster.db_checks.refuted and member.readable_db
     ]
-    sources.sort(key=lambda source: _rank(source, source.member in cluster.claims.contradicted))
+    sources.sort(key=lambda source: _rank(source, source.member in cluster.db_checks.contradicted))
     if newest.apart:
         sources = [replace(source, loss=_apart(source.loss, newest.apart), bump=BLIND_BUMP) for source in sources]
     return tuple(past_earlier_bumps(source, newest) for source in sources), tuple(findings)
@@ -100,10 +100,10 @@ def last_resort(member: MemberEvidence, why: Doubt) -> Source:
     return replace(_bare(member, Loss.unknown(why), BLIND_BUMP), last_resort=True)
 
 
-def _on_altered(source: Source, cluster: Electorate) -> Source:
+def _on_altered(source: Source, cluster: ClusterView) -> Source:
     """A source that is built on a db in which some record is another than was written: guards that are replayed onto it may
     go another way, so nobody knows what it comes to."""
-    why = cluster.claims.altered.get(source.member, "") if source.db and source.member else ""
+    why = cluster.db_checks.altered.get(source.member, "") if source.db and source.member else ""
     if not why:
         return source
     return replace(
@@ -147,18 +147,18 @@ def _rank(source: Source, contradicted: bool) -> tuple[object, ...]:
     )
 
 
-def counting(survey: Survey, cluster: Electorate) -> tuple[MergedLog, ...]:
+def counting(survey: Survey, cluster: ClusterView) -> tuple[MergedLog, ...]:
     """The merged logs that are of this cluster, and whose dbs count."""
     return tuple(merged for merged in survey.merged if _counts(merged, cluster))
 
 
-def _counts(merged: MergedLog, cluster: Electorate) -> bool:
+def _counts(merged: MergedLog, cluster: ClusterView) -> bool:
     names = {member.name for member in (*cluster.counted, *cluster.removed)}
     follows = next((member for member in cluster.counted if member.name == merged.follows), None)
     return follows is not None and (not merged.base or merged.base in names - set(cluster.diverged))
 
 
-def _of_member(member: MemberEvidence, newest: Newest, cluster: Electorate) -> list[Source]:
+def _of_member(member: MemberEvidence, newest: LossBaseline, cluster: ClusterView) -> list[Source]:
     db = member.db
     if not isinstance(db, DbEvidence) or not db.sound or member.name in cluster.diverged:
         return []
@@ -166,11 +166,11 @@ def _of_member(member: MemberEvidence, newest: Newest, cluster: Electorate) -> l
     loss = loss_of(stands, db.applied_index, newest)
     if why := another_term(member, newest):
         loss = Loss.unknown(Reason("db-other-incarnation", why))
-    elif member.name in cluster.claims.forced and cluster.claims.apart:
-        loss = Loss.unknown(cluster.claims.apart)
+    elif member.name in cluster.db_checks.forced and cluster.db_checks.apart:
+        loss = Loss.unknown(cluster.db_checks.apart)
     bare = _bare(member, loss, bump_for(loss, db.applied_index, newest, cluster))
     tail = member.tail
-    if not isinstance(tail, Tail) or tail.to_index <= tail.from_index:
+    if not isinstance(tail, ReplayResult) or tail.to_index <= tail.from_index:
         return [bare]
     shared = shared_to(member, newest, tail.to_index)
     loss = loss_of(point_on(tail, db, shared), shared, newest)
@@ -216,7 +216,7 @@ def _bare(member: MemberEvidence, loss: Loss, bump: int) -> Source:
     )
 
 
-def _of_merged(merged: MergedLog, newest: Newest, cluster: Electorate) -> Source:
+def _of_merged(merged: MergedLog, newest: LossBaseline, cluster: ClusterView) -> Source:
     tail = merged.tail
     base = next((member for member in (*cluster.counted, *cluster.removed) if member.name == merged.base), None)
     lies = base or next(member for member in cluster.counted if member.name == merged.follows)

@@ -25,10 +25,10 @@ from requorum.evidence.model import (
 )
 from requorum.evidence.timelines import highest_revision, known_commit
 from requorum.verdict.cluster.identity import member_id
-from requorum.verdict.cluster.view import Electorate
+from requorum.verdict.cluster.view import ClusterView
 from requorum.verdict.cluster.wal_checks import majority, may_have_reached, needed, unreadable_behind
 from requorum.verdict.codes import LeftBehindCode, NoStartCode, Reason, text_of
-from requorum.verdict.loss.baseline import Newest
+from requorum.verdict.loss.baseline import LossBaseline
 from requorum.verdict.loss.divergent_writes import index_counted
 from requorum.verdict.model import LeftBehind, StartAsIs
 
@@ -42,7 +42,7 @@ DRIFT = 64
 """Entries: an index that is so little ahead of its data is what etcd 3.5.0 to 3.5.2 leave behind (etcd#13766)."""
 
 
-def start_as_is(survey: Survey, cluster: Electorate, newest: Newest) -> tuple[StartAsIs | None, NoStart | None]:
+def start_as_is(survey: Survey, cluster: ClusterView, newest: LossBaseline) -> tuple[StartAsIs | None, NoStart | None]:
     """The members to start, or why that would not do."""
     reasons = [(member, why_not_here(member, cluster)) for member in cluster.counted]
     fit = [member for member, why in reasons if not why]
@@ -57,7 +57,7 @@ def start_as_is(survey: Survey, cluster: Electorate, newest: Newest) -> tuple[St
         for member in survey.members
         if member.name not in counted
     ]
-    meeting = {member_id(member) for member in fit if member.name not in cluster.who.moved}
+    meeting = {member_id(member) for member in fit if member.name not in cluster.identities.moved}
     if not fit:
         return None, Reason(
             "no-member-fit", "no member can start: " + "; ".join(f"{member.member}: {member.why}" for member in left)
@@ -77,9 +77,9 @@ def start_as_is(survey: Survey, cluster: Electorate, newest: Newest) -> tuple[St
                 )
             )
         if len(present & meeting) < majority(len(voter_set.voters)) or (
-            cluster.who.moved and len(cluster.voter_sets) > 1
+            cluster.identities.moved and len(cluster.voter_sets) > 1
         ):
-            known = "; ".join(f"{name} at {', '.join(urls)}" for name, urls in sorted(cluster.who.moved.items()))
+            known = "; ".join(f"{name} at {', '.join(urls)}" for name, urls in sorted(cluster.identities.moved.items()))
             return None, Reason(
                 "peer-urls-changed",
                 f"the members would look for each other at addresses that they no longer have ({known})",
@@ -145,7 +145,7 @@ def start_as_is(survey: Survey, cluster: Electorate, newest: Newest) -> tuple[St
     ), None
 
 
-def _ahead(fit: Sequence[MemberEvidence], cluster: Electorate) -> list[VoterSet]:
+def _ahead(fit: Sequence[MemberEvidence], cluster: ClusterView) -> list[VoterSet]:
     """Who votes once the others have taken what a member's own log ends with: that it was removed itself, for one. Such a log
     ends no history, so its last changes are not the cluster's."""
     last = cluster.voter_sets[-1]
@@ -154,7 +154,7 @@ def _ahead(fit: Sequence[MemberEvidence], cluster: Electorate) -> list[VoterSet]
     ]
 
 
-def _only_a_learner_holds(fit: Sequence[MemberEvidence], cluster: Electorate) -> NoStart | None:
+def _only_a_learner_holds(fit: Sequence[MemberEvidence], cluster: ClusterView) -> NoStart | None:
     """Entries that one who cannot be elected holds alone: it would throw them away. A voter's torn write may have been them, or
     its disk went back in time. None where some voter holds the end."""
     voters = [member for member in fit if member_id(member) in cluster.voters and not _still_learns(member)]
@@ -185,13 +185,15 @@ def _last(member: MemberEvidence) -> tuple[int, int]:
     return member.wal.last if member.wal else (0, 0)
 
 
-def _ranked(fit: list[MemberEvidence], cluster: Electorate) -> list[MemberEvidence]:
+def _ranked(fit: list[MemberEvidence], cluster: ClusterView) -> list[MemberEvidence]:
     """Return the voters that the others can find at their known address, highest log first."""
-    voters = (member for member in fit if member_id(member) in cluster.voters and member.name not in cluster.who.moved)
+    voters = (
+        member for member in fit if member_id(member) in cluster.voters and member.name not in cluster.identities.moved
+    )
     return sorted(voters, key=_last, reverse=True)
 
 
-def _first(fit: list[MemberEvidence], cluster: Electorate) -> list[MemberEvidence]:
+def _first(fit: list[MemberEvidence], cluster: ClusterView) -> list[MemberEvidence]:
     """Bare majorities of every voter set, the highest logs first: so few that without the highest one there is none. Everyone
     where there are no such, since what is a bare majority of one set may be more than that of another. Who has another address
     than the others know comes later, when a leader can be told."""
@@ -213,7 +215,7 @@ def _first(fit: list[MemberEvidence], cluster: Electorate) -> list[MemberEvidenc
     return voters
 
 
-def _least_revision(first: list[MemberEvidence], cluster: Electorate) -> int:
+def _least_revision(first: list[MemberEvidence], cluster: ClusterView) -> int:
     """The least revision at which the cluster can come back: whoever is elected has a log at least as high as those of
     a majority, so at least as high as the lowest that a majority reaches."""
     lowest = sorted(_last(member) for member in first)[majority(len(cluster.voters)) - 1]
@@ -223,21 +225,23 @@ def _least_revision(first: list[MemberEvidence], cluster: Electorate) -> int:
     return min(known) if len(known) == len(electable) else min(dbs)
 
 
-def why_not_here(member: MemberEvidence, cluster: Electorate) -> Unfit | None:
+def why_not_here(member: MemberEvidence, cluster: ClusterView) -> Unfit | None:
     """Why a member must not be started, by its own disk or by those of the others."""
-    if member.name in cluster.who.copies:
-        return Reason("copied-disk", cluster.who.copies[member.name])
+    if member.name in cluster.identities.copies:
+        return Reason("copied-disk", cluster.identities.copies[member.name])
     if cluster.voter_sets and member_id(member) not in (*cluster.voters, *cluster.voter_sets[-1].learners, 0):
         return Reason("member-removed", "the log removes it from the cluster: it would stop by itself")
     if member.wal and member.wal.voter_sets:
         known = [one for one in member.wal.voter_sets if one.index <= member.wal.commit]
         if known and member_id(member) not in (*known[-1].voters, *known[-1].learners):
             return Reason("member-removed", "it knows that it was removed from the cluster: it would stop by itself")
-    if member.name in cluster.claims.refuted:
-        return Reason("db-contradicted", f"its db contradicts what is checked: {cluster.claims.refuted[member.name]}")
+    if member.name in cluster.db_checks.refuted:
+        return Reason(
+            "db-contradicted", f"its db contradicts what is checked: {cluster.db_checks.refuted[member.name]}"
+        )
     if member.name in cluster.diverged:
         return Reason("data-diverged", "its data differs from what a majority holds")
-    contradicted = cluster.claims.unfit.get(member.name)
+    contradicted = cluster.db_checks.unfit.get(member.name)
     return unfit(member) or (Reason("db-contradicted", contradicted) if contradicted else None)
 
 

@@ -8,7 +8,7 @@ from requorum.errors import RequorumError
 from requorum.etcd import binaries, versions
 from requorum.etcd.binaries import Binaries
 from requorum.hosts import transfer
-from requorum.hosts.connection import Connection, Here
+from requorum.hosts.connection import Connection, LocalConnection
 from requorum.hosts.system import commands, files
 from requorum.procedures.model import Plan, PlanMember, work_of
 from requorum.run.support.context import Context
@@ -71,7 +71,7 @@ def _out_of_image(context: Context, member: PlanMember) -> Brought:
 
 def _donor(context: Context) -> tuple[Connection, Binaries]:
     if context.programs is not None:
-        return Here(), context.programs
+        return LocalConnection(), context.programs
     for member in context.members:
         if not member.bring_tools:
             return context.host(member), member.tools

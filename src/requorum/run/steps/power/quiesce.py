@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from requorum.errors import RequorumError
 from requorum.etcd import output
 from requorum.hosts import machine
-from requorum.hosts.parallel import at_once, in_time
+from requorum.hosts.parallel import call_with_timeout, parallel_map
 from requorum.procedures.model import Plan
 from requorum.proof import prove
 from requorum.proof.prove import Asked
@@ -58,11 +58,11 @@ def do(context: Context, _: None) -> Settled:
         )
     try:
         seconds = (context.deadline - time.monotonic()) / 3
-        return in_time(lambda: _settle(context, at_once(context.asked_of, running)), seconds)
+        return call_with_timeout(lambda: _settle(context, parallel_map(context.asked_of, running)), seconds)
     except (RequorumError, OSError) as err:
         if not context.plan.power.force or context.interrupted():
             with contextlib.suppress(RequorumError, OSError):
-                at_once(lambda member: power.let_in(context.host(member), member), running)
+                parallel_map(lambda member: power.let_in(context.host(member), member), running)
             raise
         return add_warnings(
             Settled(), Reason(code="members-not-compared", text=f"the members were not found to agree: {err}")
@@ -71,7 +71,7 @@ def do(context: Context, _: None) -> Settled:
 
 def _settle(context: Context, members: Sequence[Asked]) -> Settled:
     shut_out = _shut_out(context, members)
-    at_once(lambda member: prove.wait_healthy(member, context.dead, prove.SETTLE_SECONDS), members)
+    parallel_map(lambda member: prove.wait_healthy(member, context.dead, prove.SETTLE_SECONDS), members)
     answering = prove.without_closed_learners(members)
     _renew_leases(answering)
     quiet = power.until(context, lambda: _is_quiet(answering, context.plan), WRITER_SECONDS, bool)
@@ -95,13 +95,13 @@ def _shut_out(context: Context, members: Sequence[Asked]) -> list[str]:
         for one in members
         if context.plan.member(one.name).deployment.supervised
     ]
-    return sorted({address for some in at_once(lambda port: machine.shut_out(*port), ports) for address in some})
+    return sorted({address for some in parallel_map(lambda port: machine.shut_out(*port), ports) for address in some})
 
 
 def _renew_leases(members: Sequence[Asked]) -> None:
     """The API servers' leases run out in the seconds after their end, and each adds an entry to the leader's log. A new leader
     gives every lease its full time again (lessor.Promote)."""
-    rows = at_once(prove.row_of, members)
+    rows = parallel_map(prove.row_of, members)
     leader = next((member for member, row in zip(members, rows, strict=True) if row.leader), None)
     follower = next((row for row in rows if not row.leader and not row.learner), None)
     with contextlib.suppress(RequorumError):
@@ -110,7 +110,7 @@ def _renew_leases(members: Sequence[Asked]) -> None:
 
 
 def _is_quiet(members: Sequence[Asked], plan: Plan) -> bool:
-    first = at_once(prove.row_of, members)
+    first = parallel_map(prove.row_of, members)
     time.sleep(QUIET_SECONDS)
     rows = (*first, prove.row_of(members[0]))
     if plan.auth_enabled:  # each of our own logins adds an entry

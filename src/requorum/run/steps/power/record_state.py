@@ -4,8 +4,8 @@ from pathlib import Path
 
 from requorum.evidence.model import Survey
 from requorum.evidence.shutdown_record import PowerOff
-from requorum.hosts.connection import Here
-from requorum.hosts.parallel import at_once
+from requorum.hosts.connection import LocalConnection
+from requorum.hosts.parallel import parallel_map
 from requorum.procedures import shutdown
 from requorum.procedures.model import Plan
 from requorum.reasons import Reason, reasons_of
@@ -37,17 +37,19 @@ def do(context: Context, _: None) -> PowerOff:
     resurvey.gate_silent(survey)
     if running := [member.name for member in survey.members if runs_now(member)]:
         raise power.restarted(running)
-    at_once(lambda member: power.gate_restart(context.host(member), plan, member, context.deadline), context.members)
+    parallel_map(
+        lambda member: power.gate_restart(context.host(member), plan, member, context.deadline), context.members
+    )
     made = shutdown.in_place_of(plan.power.certificate, _certificate(context, survey), survey)
-    shutdown_record.write(Here(), context.journal.folder / shutdown_record.NAME, made)
-    at_once(
+    shutdown_record.write(LocalConnection(), context.journal.folder / shutdown_record.NAME, made)
+    parallel_map(
         lambda member: shutdown_record.keep(context.host(member), member.place, member.config, made), context.members
     )
     others = {host.name for host in plan.hosts if host.pods or host.services} - {member.host for member in plan.members}
     for name in others - context.journal.left_out.keys():
         shutdown_record.write(context.connections[name], ELSEWHERE / f"{plan.cluster}-{shutdown_record.NAME}", made)
     if made.snapshots and not made.doubts and all(map(_allows_pruning, reasons_of(plan))):
-        at_once(lambda member: back_up.prune(context, member), context.members)
+        parallel_map(lambda member: back_up.prune(context, member), context.members)
     return made
 
 

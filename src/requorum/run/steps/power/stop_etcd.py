@@ -7,7 +7,7 @@ missed them all.
 from requorum.deployments import kinds
 from requorum.deployments.systemd.manual_commands import systemctl
 from requorum.evidence.model import Unknown
-from requorum.hosts.parallel import at_once
+from requorum.hosts.parallel import parallel_map
 from requorum.procedures.model import Plan, PlanMember
 from requorum.reasons import Reason, add_warnings
 from requorum.run.support import power
@@ -47,15 +47,15 @@ def do(context: Context, _: None) -> power.Outcome:
         measured = health.measure(context.host(member), member.config)
         return not isinstance(measured, Unknown) and not measured.has_peers  # without metrics, wait the full time
 
-    roles = [*zip(context.members, at_once(is_leader, context.members), strict=True)]
+    roles = [*zip(context.members, parallel_map(is_leader, context.members), strict=True)]
     leaders = [member for member, role in roles if role is True]
     unknown = [(member, role) for member, role in roles if isinstance(role, Unknown) and not leaders]
     last = leaders or [member for member, _ in unknown]
     followers = [member for member in context.members if member not in last]
-    at_once(stop, followers)
+    parallel_map(stop, followers)
     if followers:
         power.until(context, lambda: all(map(is_alone, last)), ALONE_SECONDS, bool)
-    at_once(stop, last)
+    parallel_map(stop, last)
     outcome = power.Outcome(done=tuple(member.name for member in (*followers, *last)))
     if len(unknown) < 2:
         return outcome

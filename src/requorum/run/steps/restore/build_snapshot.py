@@ -10,9 +10,9 @@ from requorum.errors import RequorumError
 from requorum.etcdfiles import datadir
 from requorum.etcdfiles.messages import Entry
 from requorum.etcdfiles.wal import waldir
-from requorum.evidence.model import Piece
+from requorum.evidence.model import WalSlice
 from requorum.hosts import transfer
-from requorum.hosts.connection import Here
+from requorum.hosts.connection import LocalConnection
 from requorum.hosts.system import files
 from requorum.procedures.model import Plan, PlanMember, work_of
 from requorum.run.support import mirrors
@@ -72,7 +72,7 @@ def do(context: Context, member: PlanMember) -> BuiltSource:
     work = context.work(member)
     if source.member:
         still_fenced(context, context.plan.member(source.member))
-    connection = context.connections[source.host] if source.host else Here()
+    connection = context.connections[source.host] if source.host else LocalConnection()
     elsewhere = connection.name != host.name and not (connection.local and host.local)
     size = connection.call(files.size_of, source.db) if source.db else 0
     need = least_room(size, builds=True) + elsewhere * size
@@ -156,16 +156,16 @@ def _entries(context: Context) -> Iterator[Entry]:
             yield from build.decode(some)
 
 
-def _pieces(context: Context) -> tuple[Piece, ...]:
+def _pieces(context: Context) -> tuple[WalSlice, ...]:
     """What is replayed of which member's log."""
     source = context.source
     if source.pieces or source.to_index <= source.from_index or not source.member:
         return source.pieces
     first, last = source.from_index + 1, source.to_index
-    return (Piece(member=source.member, wal_dir=source.wal_dir, first=first, last=last, why="it is its own"),)
+    return (WalSlice(member=source.member, wal_dir=source.wal_dir, first=first, last=last, why="it is its own"),)
 
 
-def _fetch(context: Context, piece: Piece) -> Iterator[tuple[bytes, ...]]:
+def _fetch(context: Context, piece: WalSlice) -> Iterator[tuple[bytes, ...]]:
     """Yield a piece's entries, encoded, a few megabytes at a time."""
     owner = context.plan.member(piece.member)
     log = piece.wal_dir or owner.place.wal_dir

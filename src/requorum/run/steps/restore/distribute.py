@@ -5,7 +5,7 @@ from urllib.parse import urlsplit
 
 from requorum.errors import RequorumError
 from requorum.hosts import transfer
-from requorum.hosts.parallel import at_once
+from requorum.hosts.parallel import parallel_map
 from requorum.hosts.system import files
 from requorum.procedures.model import Plan, PlanMember, parts_of
 from requorum.run.steps.restore import stage
@@ -57,7 +57,7 @@ def do(context: Context, _: None) -> Shipped:
         wanted.append((member, str(target)))
     relayed = send(context, owner, str(source), wanted, expected)
     others = [member for member in context.plan.started if member.name != owner.name]
-    at_once(lambda member: own(context, member), others)
+    parallel_map(lambda member: own(context, member), others)
     return Shipped(sha256=expected, sent=len(wanted), relayed=relayed, bytes=size)
 
 
