@@ -98,7 +98,7 @@ if __name__ == "__main__":
     run(sys.argv[1:])
 else:
     for module in {module for group in registry.COMMANDS.values() for module, _ in group.values()}:
-        import_module(f"requorum.cli.{module}")
+        import_module(f"requorum.cli.commands.{module}")
     for module in (
         "cli.render.progress",
         "cli.render.recovery",
