@@ -1,7 +1,7 @@
-"""The command line: one module for each command; parse, call, render.
+"""The command-line interface.
 
-A command imports what it works with when it is called: help and completion must not wait for that. Any Python 3 can read this
-file, and is told here if it is too old.
+Commands import their dependencies when they run, to keep help and completion fast. This file must parse on old versions
+of Python 3, so that it can report an unsupported version.
 """
 
 import gc
@@ -12,16 +12,16 @@ NEEDS = (3, 11)
 
 if sys.version_info < NEEDS:
     sys.stderr.write(
-        f"requorum needs Python 3.11 or newer; this is {sys.version.split()[0]}; install its deb or rpm, which bring "
-        "their own, or run it with python3.11 (apt or dnf install python3.11)\n"
+        f"requorum needs Python 3.11 or newer, but found {sys.version.split()[0]}; install the requorum deb or "
+        "rpm, which includes Python, or install python3.11 with apt or dnf and use that interpreter\n"
     )
     raise SystemExit(2)
 
 
 def run() -> None:
-    """The program. Ctrl-C while it is still being loaded ends it like any other."""
+    """Load and run the CLI. Ctrl-C during loading exits with 130, without a traceback."""
     if sys.getfilesystemencoding() == "ascii" and "utf8" not in sys._xoptions:
-        # Paths in configuration files are UTF-8, and Python could not open them. The encoding is fixed at its start.
+        # Paths in configuration files are UTF-8. Python sets its file system encoding at startup, so restart it.
         os.execv(sys.executable, [sys.executable, "-X", "utf8", *sys.orig_argv[1:]])  # noqa: S606 - the same program
     try:
         from requorum.cli.main import main
@@ -30,4 +30,4 @@ def run() -> None:
     try:
         main()
     finally:
-        gc.freeze()  # or Python searches all that was imported for cycles, several times, before it exits
+        gc.freeze()  # skip the slow garbage collection passes at exit

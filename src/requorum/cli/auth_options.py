@@ -27,22 +27,25 @@ OPTIONS = (
         type=click.Path(path_type=Path),
         metavar="FILE",
         envvar="REQUORUM_ETCD_PASSWORD_FILE",
-        help="A file with the etcd user's password.",
+        help="Read the etcd user's password from this file.",
     ),
-    click.option(ASK, is_flag=True, help="Ask for the etcd user's password."),
+    click.option(ASK, is_flag=True, help="Prompt for the etcd user's password."),
     click.option(
         "--etcd-cert",
         default="",
         metavar="FILE",
         envvar="REQUORUM_ETCD_CERT",
-        help="The client certificate of an etcd user with the root role, here or on every host.",
+        help="Authenticate to etcd with this client certificate instead of a password. Its user must have the "
+        "root role. The file must exist on this machine or on every host.",
     ),
-    click.option("--etcd-key", default="", metavar="FILE", envvar="REQUORUM_ETCD_KEY", help="The key of --etcd-cert."),
+    click.option(
+        "--etcd-key", default="", metavar="FILE", envvar="REQUORUM_ETCD_KEY", help="The private key for --etcd-cert."
+    ),
 )
 
 
 def take(values: dict[str, Any]) -> EtcdAuth:
-    """Remove these options from a command's arguments, and return them as one value. Raises UsageError."""
+    """Remove the credential options from a command's arguments and return them. Raise UsageError if they are invalid."""
     from requorum.operations.credentials import EtcdAuth
 
     ask = values.pop("ask_etcd_pass")
@@ -63,6 +66,6 @@ def again(auth: EtcdAuth) -> list[str]:
     return [*words, ASK] if auth.ask else words
 
 
-@functools.cache  # a command may open its hosts several times
+@functools.cache  # a command may connect to its hosts several times
 def _prompt(user: str) -> str:
-    return str(click.prompt(f"Password of the etcd user {user}", hide_input=True, err=True))
+    return str(click.prompt(f"Password for etcd user {user}", hide_input=True, err=True))

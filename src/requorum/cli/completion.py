@@ -1,4 +1,4 @@
-"""What a shell offers for a word: from the state folder and the inventory's files. No host is contacted, no program run."""
+"""Shell completion callbacks. They only read the state directory and inventory files, and never contact a host."""
 
 import os
 import shlex
@@ -11,22 +11,22 @@ from requorum.state import remembered, state_folder
 
 
 def runs(_ctx: click.Context, _param: click.Parameter, typed: str) -> list[str]:
-    """The runs that are not cleaned up."""
+    """Complete the names of runs that have not been cleaned up."""
     return _offered((path.name for path in state_folder().glob("runs/*")), typed)
 
 
 def members(_ctx: click.Context, _param: click.Parameter, typed: str) -> list[str]:
-    """The members of the last survey."""
+    """Complete member names from the last survey."""
     return _offered(remembered("members"), typed)
 
 
 def sources(_ctx: click.Context, _param: click.Parameter, typed: str) -> list[str]:
-    """The sources of the last survey."""
+    """Complete source IDs from the last survey."""
     return _offered(remembered("sources"), typed)
 
 
 def hosts(ctx: click.Context, _param: click.Parameter, typed: str) -> list[str]:
-    """The hosts of the inventory, else of the last survey; also behind a comma."""
+    """Complete the last host name in a comma-separated list, using the inventory or else the last survey."""
     from requorum.inventory import find
 
     try:
@@ -37,7 +37,10 @@ def hosts(ctx: click.Context, _param: click.Parameter, typed: str) -> list[str]:
     return _offered((before + name for name in names), typed)
 
 
-def _offered(names: Iterable[str], typed: str) -> list[str]:
-    """Names come from hosts, and bash puts them on the command line as they are."""
+def _offered(names: Iterable[str], prefix: str) -> list[str]:
+    """Return the printable names that start with ``prefix``.
+
+    The names come from hosts and are untrusted. They are quoted for bash, which inserts completions verbatim.
+    """
     quote = shlex.quote if os.environ.get("_REQUORUM_COMPLETE") == "bash_complete" else str
-    return [quote(name) for name in sorted(names) if name.startswith(typed) and name.isprintable()]
+    return [quote(name) for name in sorted(names) if name.startswith(prefix) and name.isprintable()]

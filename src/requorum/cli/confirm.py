@@ -1,4 +1,4 @@
-"""The operator's consent on a terminal: the cluster's name, typed, or --yes with --confirm NAME."""
+"""Get the operator's confirmation, from a prompt or from ``--yes --confirm NAME``."""
 
 from __future__ import annotations
 
@@ -19,20 +19,32 @@ F = TypeVar("F", bound=Callable[..., Any])
 
 
 def options(func: F) -> F:
-    """``--yes`` and ``--confirm``."""
-    name = click.option("--confirm", default="", metavar="NAME", help="The cluster's name, as the plan prints it.")
-    return click.option("--yes", is_flag=True, help="Do not ask; needs --confirm.")(name(func))
+    """Add ``--yes`` and ``--confirm`` to a command."""
+    name = click.option(
+        "--confirm",
+        default="",
+        metavar="NAME",
+        help="The cluster name that --yes applies to, as shown in the plan or prompt: the inventory's name plus "
+        "the first eight hex digits of the cluster ID. With --cluster all, separate the names with commas.",
+    )
+    return click.option(
+        "--yes",
+        is_flag=True,
+        help="Skip the confirmation prompts, for example when there is no terminal. Requires --confirm.",
+    )(name(func))
 
 
 def operator(yes: bool, confirm: str, output: str = "json", *, explain: bool = False) -> Operator:
-    """Whoever sits at this terminal; what will be done is shown where the answer is for people, and they are
-    asked."""
+    """Return an Operator that prompts and shows progress on this terminal.
+
+    The plan is printed only if the output format is a table and ``yes`` is false.
+    """
     from requorum.cli.render import recovery as render_recovery
     from requorum.cli.render.progress import Logged, Shown
     from requorum.operations.operator import Operator
 
     wide = output == "wide"
-    shown = output in ("table", "wide") and not yes
+    show_plan = output in ("table", "wide") and not yes
     return Operator(
         yes=yes,
         confirm=confirm,
@@ -41,14 +53,14 @@ def operator(yes: bool, confirm: str, output: str = "json", *, explain: bool = F
         ask_any=typed_any,
         agree=agreed,
         show=(lambda planned: render_recovery.planned(planned, wide=wide, explain=explain))
-        if shown
+        if show_plan
         else (lambda _planned: None),
         watch=Logged if log.is_json() else Shown,
     )
 
 
 def agreed(text: str, name: str) -> bool:
-    """Show what will be stopped, and whether the operator says yes; the cluster's name means the same."""
+    """Print ``text``, and return whether the operator agrees to begin. Typing the cluster name counts as yes."""
     from requorum.cli.terminal import console
 
     console.console(err=True).print("", *text.split("\n"), sep="\n")
@@ -62,25 +74,25 @@ def agreed(text: str, name: str) -> bool:
 
 
 def typed(text: str, name: str) -> bool:
-    """Show what will happen, and whether the operator types the cluster's name; who mistypes it is asked again."""
+    """Print ``text``, and return whether the operator types the cluster name. Prompt again after a typo."""
     return typed_any(text, (name,))
 
 
 def typed_any(text: str, names: Sequence[str]) -> bool:
-    """Ask as :func:`typed` does for the first name, and accept any of them."""
+    """Print ``text``, and return whether the operator types one of ``names``. The prompt shows only the first."""
     from requorum.cli.terminal import console as terminal_console
 
     terminal_console.console(err=True).print("", *text.split("\n"), sep="\n")
-    before = signal.signal(signal.SIGINT, signal.default_int_handler)
+    previous_handler = signal.signal(signal.SIGINT, signal.default_int_handler)
     try:
-        question = terminal_console.printable(f"Type the cluster's name ({names[0]}) to go on")
+        question = terminal_console.printable(f"Type the cluster's name ({names[0]}) to continue")
         for _ in range(TRIES):
             answer = click.prompt(question, err=True, default="", show_default=False).strip()
             if answer in ("", *names):
                 return bool(answer)
-            terminal_console.say(f"{answer!r} is not its name; to stop here, press Enter alone", err=True)
+            terminal_console.say(f"{answer!r} is not the cluster's name; try again, or press Enter to cancel", err=True)
     except click.Abort:
         return False
     finally:
-        signal.signal(signal.SIGINT, before)
+        signal.signal(signal.SIGINT, previous_handler)
     return False

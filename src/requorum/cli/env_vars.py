@@ -1,7 +1,7 @@
-"""The environment variable of each option: ``REQUORUM_COMMAND_OPTION``.
+"""Read each option from an environment variable named ``REQUORUM_COMMAND_OPTION``.
 
-click derives the name from the Python parameter, which often differs from the option. Those names were released, so they
-keep working beside the documented ones.
+click derives variable names from Python parameter names, which often differ from the option names. Earlier releases
+accepted click's names, so both forms are supported.
 """
 
 import os
@@ -9,7 +9,7 @@ import os
 import click
 
 _FORMER_NAMES = {"--source": "source-id"}
-"""Parameters that an earlier release named differently."""
+"""The parameter names that options had in earlier releases, by flag."""
 
 
 class _Option(click.Option):
@@ -24,20 +24,20 @@ class _Option(click.Option):
 
 
 def enable(command: click.Command) -> None:
-    """Make every option of a command read all of its variables."""
+    """Make every option of a command read all of its environment variables."""
     for param in command.params:
         if type(param) is click.Option:
-            param.__class__ = _Option  # here, so that no option can forget to pass cls=
+            param.__class__ = _Option  # avoids having to pass cls= to every option
 
 
 def names(option: click.Option, ctx: click.Context) -> list[str]:
-    """Return an option's variables. The first one that is not empty wins."""
+    """Return the names of an option's environment variables, in order of precedence."""
 
     def variable(word: str) -> str:
         return f"{ctx.auto_envvar_prefix}_{word}".upper().replace("-", "_")
 
-    of_parameter = variable(option.name or "")
+    click_name = variable(option.name or "")
     documented = [variable(flag[2:]) for flag in option.opts if flag.startswith("--")]
     shared = [option.envvar] if isinstance(option.envvar, str) else list(option.envvar or ())
     former = [variable(_FORMER_NAMES[flag]) for flag in option.opts if flag in _FORMER_NAMES]
-    return [*(name for name in documented if name != of_parameter), *shared, of_parameter, *former]
+    return [*(name for name in documented if name != click_name), *shared, click_name, *former]

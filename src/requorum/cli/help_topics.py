@@ -1,53 +1,61 @@
-"""What ``requorum help TOPIC`` and the man pages of section 7 say; in lines of at most 80 characters."""
+"""The text of ``requorum help TOPIC`` and the section 7 man pages. Lines must fit in 80 columns."""
 
 import textwrap
 
 from requorum import errors
 
 TOPICS = {
-    "verdicts": "What each verdict means, and how sure it is.",
-    "exit-codes": "What each exit code says was changed.",
-    "inventory": "How to name hosts, and how to accept a warning.",
-    "safety": "What is changed when, and how to get back.",
+    "verdicts": "The meaning of each verdict and confidence level.",
+    "exit-codes": "The meaning of each exit code.",
+    "inventory": "How to list hosts, accept warnings and define hooks.",
+    "safety": "When requorum makes changes, and how to undo them.",
 }
 
 _VERDICTS = """\
-A verdict says what the disks allow.
+A verdict is the action that requorum recommends after reading the disks.
 
-  healthy           Every member serves. There is nothing to do.
-  replace members   A quorum serves. Start or replace the others; never restore.
-  start as is       The disks need no restore: requorum recover starts them.
-  rebuild           The disks cannot start. requorum recover builds the best
-                    state that they hold, and gives it to every member.
+  healthy           Every member is serving. There is nothing to do.
+  replace members   A quorum is serving. Start or replace the other members.
+                    Do not restore the cluster.
+  start as is       The cluster can start from its existing data. Run
+                    `requorum recover` to start it.
+  rebuild           The cluster cannot start safely from its existing data. Run
+                    `requorum recover` to build the most complete state
+                    available and restore it on every member.
   nothing to rebuild from
-                    No disk holds anything usable. Name a backup: --snapshot.
-  undecided         The disks contradict each other, or could not all be read.
-                    Keep every disk. The verdict says what you have to find out.
+                    No disk has usable data. Supply a backup with --snapshot.
+  undecided         The evidence is contradictory or incomplete. Keep every
+                    disk. The verdict explains what you need to find out.
 
-How sure it is:
+Each verdict has a confidence level:
 
-  proven      Enough voters' logs were read to their end that no acknowledged
-              write can be anywhere else, if the disks kept what was fsynced.
-  probable    It was a quick look. --verify, plan and recover read everything.
-  unproven    There may have been acknowledged writes that no disk shows.
-  seen        It tells what was found; there is nothing to predict.
+  proven      Enough voters' WALs were read in full to account for every
+              acknowledged write, assuming that the disks kept all fsynced data.
+  probable    The files were only partly read. Pass --verify to read them in
+              full, as plan and recover always do.
+  unproven    The cluster may have acknowledged writes that no disk shows.
+  seen        The verdict reports the observed state and predicts nothing.
 
-The rules, by the letters that --explain prints:
+The --explain option shows which of these rules decided the verdict:
 """
 
 _CODES = """
-Once a run has changed something, a failure ends with 7, never with 1 or 5.
-survey ends with 0 whatever it finds. check ends with 3 for warnings and with 1
-if something is wrong; check --nagios has the codes of monitoring plugins."""
+Once a run has changed something, a failure exits with 7, never with 1 or 5.
+The survey command exits with 0 regardless of the verdict. The check command
+exits with 3 for warnings and 1 for a critical problem; with --nagios, it uses
+the standard exit codes of monitoring plugins."""
 
 _INVENTORY = """\
-An inventory names hosts. Everything else is read from the hosts each time.
+An inventory lists the cluster's hosts. etcd's configuration is read from the
+hosts each time. You can specify the hosts in three ways:
 
-  --hosts cp1,cp2,cp3   No file at all: enough for kubeadm.
-  -i hosts.yaml         Ansible's, as Kubespray has it: the groups etcd and
+  --hosts cp1,cp2,cp3   A list of hosts, with no file. Sufficient for kubeadm.
+  -i hosts.yaml         An Ansible inventory with Kubespray's groups, etcd and
                         kube_control_plane.
-  ./requorum.yaml       requorum's own, found without -i. requorum init writes
-                        it.
+  ./requorum.yaml       A requorum inventory, used by default. Run
+                        `requorum init` to create one.
+
+A requorum inventory looks like this:
 
   schema: requorum/Inventory/v1
   cluster: production
@@ -57,52 +65,53 @@ An inventory names hosts. Everything else is read from the hosts each time.
     node2: {roles: [etcd, control-plane], address: 192.168.0.151, user: admin}
     node3: {roles: [etcd, control-plane], address: 192.168.0.152, user: admin}
   accepted:
-    known-faults: {date: 2026-12-01, reason: we upgrade in January}
+    known-faults: {date: 2026-12-01, reason: upgrade planned for January}
 
-A host may also have port, key, ssh_args, python, local and etcd. What is not
-given is left to your ssh_config.
+A host can also set `port`, `key`, `ssh_args`, `python`, `local` and `etcd`.
+Any ssh setting that you omit comes from your ssh_config.
 
-accepted silences warnings of requorum check by the name that it prints in
-brackets. Each needs a date and a reason. A danger cannot be silenced. In an
-Ansible inventory the same goes in the variable requorum_accepted.
+`accepted` silences warnings from `requorum check`. Use the name shown in
+brackets after the warning, and give a date and a reason. Findings at the danger
+level cannot be silenced. In an Ansible inventory, use `requorum_accepted`.
 
-after_recovery lists commands to run, in order, after recover and startup:
+`after_recovery` lists commands to run, in order, after a recovery or startup:
 
   after_recovery:
     - {name: apps, command: [kubectl, apply, -k, apps], timeout: 5m}
 
-run_on is local (the default), control-plane or a host. In an Ansible inventory
-the list goes in the variable requorum_after_recovery."""
+Set a hook's `run_on` to local (the default), control-plane or a host name. In
+an Ansible inventory, put the list in `requorum_after_recovery`."""
 
 _SAFETY = """\
-survey, plan, check, runs and inspect change nothing on any host.
+The survey, plan, check, status, runs and inspect commands never change a host.
 
-recover asks twice:
+`requorum recover` asks for confirmation twice:
 
-  1. Before it stops etcd and what writes to it. It then builds the new state
-     beside the old data, and opens it in a throwaway etcd.
-  2. Before it moves any data. You answer with the cluster's name.
+  1. Before it stops etcd and the services that write to it. For a rebuild, it
+     then builds the new data next to the old, and tests it in a temporary etcd.
+  2. Before it moves any data. You confirm by typing the cluster name.
 
-recover never stops a cluster that serves. fence and rollback do, and ask first.
+The recover command never stops a cluster that is serving. The fence, rollback
+and shutdown commands can, but they ask first.
 
-Old data is set aside, in DATA-DIR.requorum. Only a cleanup deletes it.
+Old data is set aside in DATA-DIR.requorum. Only `requorum cleanup` deletes it.
 
-Every step is written to a journal, here and on the hosts. After Ctrl-C, a lost
-connection or a power cut:
+Every step is recorded in a journal, on this machine and on the hosts. After
+Ctrl-C, a lost connection or a power failure, use these commands:
 
-  requorum runs           shows how far it came
-  requorum resume RUN     goes on; with -i from any machine
-  requorum rollback RUN   puts everything back
+  requorum runs           Show how far the run got.
+  requorum resume RUN     Continue the run. Add -i on another machine.
+  requorum rollback RUN   Restore the previous data and configuration.
 
-A rollback takes the writes since the recovery out of service, and says so
-first. It cannot bring back a member that was removed.
+A rollback sets aside all writes accepted since the recovery, and warns you
+first. It cannot restore a member that was removed from the cluster.
 
---powered-off is your word that a host is off. If it runs after all, it may
-hold writes that the recovered cluster lacks."""
+Use --powered-off only if you are sure that the host is off. If it is actually
+running, it may have writes that the recovered cluster lacks."""
 
 
 def text(topic: str) -> str:
-    """One of :data:`TOPICS`."""
+    """Return the help text for a topic in ``TOPICS``."""
     if topic == "verdicts":
         from requorum.verdict.rules import RULES
 
@@ -112,5 +121,5 @@ def text(topic: str) -> str:
     return {"inventory": _INVENTORY, "safety": _SAFETY}[topic]
 
 
-def _item(mark: str, words: str) -> str:
-    return textwrap.fill(words, 80, initial_indent=f"{mark:>3}  ", subsequent_indent=" " * 5)
+def _item(label: str, description: str) -> str:
+    return textwrap.fill(description, 80, initial_indent=f"{label:>3}  ", subsequent_indent=" " * 5)

@@ -1,4 +1,7 @@
-"""``-o jsonpath=TEMPLATE``, as kubectl spells it: ``{.verdict.kind}``, ``{.runs[*].run}``, ``{"\\n"}``, and text between."""
+"""Evaluate ``-o jsonpath=TEMPLATE`` with kubectl's syntax.
+
+A template mixes plain text, paths such as ``{.runs[*].run}``, and string literals such as ``{"\\n"}``.
+"""
 
 import json
 import re
@@ -10,14 +13,14 @@ from requorum.cli.terminal import console
 from requorum.errors import UsageError
 
 Piece = str | jsonpath.JSONPath | jsonpath.CompoundJSONPath
-_HINT = "as in -o jsonpath='{.verdict.kind}'; for more, such as range, use -o json with jq"
+_HINT = "use a template such as -o jsonpath='{.verdict.kind}'; for range and other features, use -o json with jq"
 
 
 def parsed(template: str) -> list[Piece]:
-    """The texts and paths of a template; raises UsageError."""
+    """Split a template into literal text and compiled paths. Raise UsageError if it is invalid."""
     parts = re.split(r"\{([^{}]*)\}", template)
     if len(parts) == 1 or re.search("[{}]", "".join(parts)):
-        raise UsageError(f"jsonpath={template}: a path stands in braces", hint=_HINT)
+        raise UsageError(f"jsonpath={template}: each path must be enclosed in braces", hint=_HINT)
     return [_piece(part.strip()) if number % 2 else part for number, part in enumerate(parts)]
 
 
@@ -26,14 +29,14 @@ def _piece(text: str) -> Piece:
         if text.startswith('"'):
             return str(json.loads(text))
         if not text.startswith((".", "$", "[")):
-            raise ValueError("a path begins with a dot")
+            raise ValueError("a path must start with a dot")
         return jsonpath.compile("$" + text.removeprefix("$").removesuffix("."))
     except (ValueError, re.error, jsonpath.JSONPathError) as err:
-        raise UsageError(f"{{{text}}} is no JSONPath: {str(err).splitlines()[0]}", hint=_HINT) from err
+        raise UsageError(f"{{{text}}} is not a valid JSONPath: {str(err).splitlines()[0]}", hint=_HINT) from err
 
 
 def filled(template: str, document: Any) -> str:
-    """The template with what each path finds, separated by spaces: strings as they are, all else as JSON."""
+    """Replace each path in the template with its matches, separated by spaces. Non-string values appear as JSON."""
 
     def text(value: object) -> str:
         return console.printable(value) if isinstance(value, str) else json.dumps(value, separators=(",", ":"))

@@ -1,4 +1,4 @@
-"""Standard error beyond the usual: ``-v`` adds what is run where, ``--log-json`` makes every line a JSON object."""
+"""Logging to standard error: ``-v`` traces calls to hosts, and ``--log-json`` writes JSON lines."""
 
 import datetime
 import io
@@ -12,12 +12,15 @@ _WANTED: set[str] = set()
 
 
 def options() -> list[click.Parameter]:
-    """The two flags, which may stand before a command or behind it."""
+    """Return the ``-v`` and ``--log-json`` options, which are accepted before or after the command name."""
     return [
         click.Option(names, is_flag=True, is_eager=True, expose_value=False, callback=_turn_on, help=text)
         for names, text in (
-            (["-v", "--verbose"], "Show what is run on which host."),
-            (["--log-json"], "Write progress and errors as lines of JSON."),
+            (
+                ["-v", "--verbose"],
+                "Log each connection and each call on a host to standard error. File contents are never logged.",
+            ),
+            (["--log-json"], "Write progress and errors to standard error as JSON lines. Prompts remain plain text."),
         )
     ]
 
@@ -31,23 +34,23 @@ def _turn_on(_: click.Context, flag: click.Parameter, given: bool) -> None:
 
 
 def use_json() -> None:
-    """Turn ``--log-json`` on."""
+    """Enable JSON logging, as if ``--log-json`` had been given."""
     _WANTED.add("log_json")
 
 
 def is_json() -> bool:
-    """Whether ``--log-json`` was given."""
+    """Return whether ``--log-json`` was given."""
     return "log_json" in _WANTED
 
 
 def event(kind: str, /, **fields: object) -> None:
-    """One line of JSON, in one write: threads do not mix theirs."""
+    """Log an event as one JSON line. A single write keeps lines from different threads separate."""
     now = datetime.datetime.now(datetime.UTC).isoformat(timespec="milliseconds")
     sys.stderr.write(json.dumps({"at": now, "event": kind, **fields}) + "\n")
 
 
 class Notes(io.StringIO):
-    """A stream that makes an event of each line."""
+    """A text stream that logs each non-blank line as a ``note`` event."""
 
     def write(self, text: str, /) -> int:
         for line in filter(str.strip, text.splitlines()):
@@ -57,8 +60,8 @@ class Notes(io.StringIO):
 
 class _Calls(logging.Handler):
     def emit(self, record: logging.LogRecord) -> None:
-        host, what = vars(record)["host"], record.getMessage()
+        host, message = vars(record)["host"], record.getMessage()
         if is_json():
-            event("call", host=host, message=what)
+            event("call", host=host, message=message)
         else:
-            sys.stderr.write(ascii(f"[{host}] {what}")[1:-1] + "\n")
+            sys.stderr.write(ascii(f"[{host}] {message}")[1:-1] + "\n")

@@ -18,11 +18,14 @@ from requorum.error_codes import ErrorCode
 from requorum.errors import RequorumError
 
 _NO_BUG = (errno.EACCES, errno.EPERM, errno.EROFS, errno.ENOSPC, errno.EDQUOT)
-"""What this machine's disks may answer, whatever the program does."""
+"""File errors that indicate a problem on this machine rather than a bug in requorum."""
 
 
 class _Pipe(io.FileIO):
-    """A reader that leaves (``| head``, a terminal that hangs up) neither stops a run halfway nor changes its exit code."""
+    """An output stream that discards writes once the pipe is closed or the terminal hangs up.
+
+    Losing the reader must not stop a run or change its exit code.
+    """
 
     def write(self, data: Any, /) -> int:
         try:
@@ -35,7 +38,7 @@ class _Pipe(io.FileIO):
 
 
 class _HelpFormatter(click.HelpFormatter):
-    """Breaks lines at spaces only. click also breaks at hyphens, so they are disguised while it wraps."""
+    """A help formatter that wraps only at spaces. It masks hyphens, because click would break options at them."""
 
     _HYPHEN = "\u2011"
 
@@ -50,7 +53,7 @@ class _HelpFormatter(click.HelpFormatter):
 
 
 def _robust(stream: TextIO) -> TextIO:
-    """The stream, such that neither a closed pipe nor a character that a terminal lacks ends a command."""
+    """Return a version of ``stream`` that tolerates a closed pipe and unencodable characters."""
     if not isinstance(stream, io.TextIOWrapper):
         return stream
     stream.reconfigure(errors="backslashreplace")
@@ -61,8 +64,8 @@ def _robust(stream: TextIO) -> TextIO:
 
 
 def main() -> None:
-    """Run, and exit with the code that the outcome stands for."""
-    gc.set_threshold(20_000)  # at 700, a tenth of the start goes into looking for cycles among what is imported
+    """Run the command, report any error, and exit with the matching code."""
+    gc.set_threshold(20_000)  # with the default of 700, garbage collection takes a tenth of the startup time
     sys.stdout, sys.stderr = _robust(sys.stdout), _robust(sys.stderr)
     if sys.stderr.isatty() and "--log-json" not in sys.argv and "_REQUORUM_COMPLETE" not in os.environ:
         waiting.DISPLAY.start(sys.stderr.fileno())
@@ -73,14 +76,14 @@ def main() -> None:
     except click.ClickException as err:
         from requorum.cli.terminal import console as terminal_console
 
-        shown = io.StringIO()
-        err.show(shown)
-        if "--log-json" in sys.argv:  # click gives up before any option is applied
+        buffer = io.StringIO()
+        err.show(buffer)
+        if "--log-json" in sys.argv:  # click may fail before it applies any option
             log.use_json()
         if log.is_json():
             _say("usage" if isinstance(err, click.UsageError) else "failed", err.format_message(), "", "")
         else:
-            terminal_console.say(*shown.getvalue().splitlines(), err=True)
+            terminal_console.say(*buffer.getvalue().splitlines(), err=True)
         sys.exit(errors.UsageError.exit_code if isinstance(err, click.UsageError) else err.exit_code)
     except click.Abort:
         _say("interrupted", "interrupted", "", "")
@@ -89,7 +92,7 @@ def main() -> None:
         _say(err.code, err.message, err.changed, err.hint)
         sys.exit(err.exit_code)
     except KeyboardInterrupt:
-        _say("interrupted", "interrupted", "", "if a run had begun: requorum runs shows it")
+        _say("interrupted", "interrupted", "", "run `requorum runs` to check for an unfinished run")
         sys.exit(errors.INTERRUPTED)
     except Exception as err:
         if isinstance(err, OSError) and err.filename and err.errno in _NO_BUG:
@@ -100,7 +103,7 @@ def main() -> None:
 
 
 def _say(code: ErrorCode, message: str, changed: str, hint: str) -> None:
-    from requorum.cli.terminal import console  # --help and --version need none
+    from requorum.cli.terminal import console  # imported late to keep --help and --version fast
 
     if log.is_json():
         log.event("error", code=code, message=message, changed=changed, hint=host_options.added_to(hint))
@@ -111,13 +114,13 @@ def _say(code: ErrorCode, message: str, changed: str, hint: str) -> None:
         ("hint", "bold cyan", hint),
     ):
         if text:
-            first, *more = text.split("\n") if name == "changed" else (text,)
+            first, *rest = text.split("\n") if name == "changed" else (text,)
             line = console.styled((f"{name}:", style), f" {first}")
-            console.console(err=True).print(line, *more, sep="\n")
+            console.console(err=True).print(line, *rest, sep="\n")
 
 
 def _bug(err: Exception) -> int:
-    """Write the traceback to a file: an operator at 3 a.m. needs one line, whoever mends it needs all."""
+    """Save the traceback of an unexpected exception to a file, print a short error, and return the exit code."""
     import datetime
     import platform
     import tempfile
@@ -129,12 +132,12 @@ def _bug(err: Exception) -> int:
         file.write(
             f"requorum {__version__}, Python {platform.python_version()}\n{sys.argv}\n\n{traceback.format_exc()}"
         )
-    last = traceback.format_exception_only(err)[-1].strip()
+    summary = traceback.format_exception_only(err)[-1].strip()
     _say(
         "bug",
-        f"this is a bug in requorum: {last}",
-        "if a run had begun, it stopped where it was: requorum runs shows it",
-        f"the report is in {name}",
+        f"this is a bug in requorum: {summary}",
+        "any run in progress was interrupted; run `requorum runs` to see its state",
+        f"the bug report was saved to {name}",
     )
     return errors.BUG
 

@@ -24,7 +24,7 @@ JSONPATH = "jsonpath="
 
 
 class _Format(click.Choice[str]):
-    """One of some words, or ``jsonpath=TEMPLATE``: a template that cannot be read is said before anything is done."""
+    """An output format name or ``jsonpath=TEMPLATE``. The template is validated before the command runs."""
 
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> str:
         if not value.startswith(JSONPATH):
@@ -36,7 +36,7 @@ class _Format(click.Choice[str]):
 
 
 def output(*more: str) -> Callable[[F], F]:
-    """``-o``, with ``more`` formats than every command has."""
+    """Return a decorator that adds ``-o``, with the standard formats and ``extra_formats``."""
     formats = ["table", "wide", "json", "yaml", *more, JSONPATH]
     return click.option(
         "-o",
@@ -44,39 +44,49 @@ def output(*more: str) -> Callable[[F], F]:
         type=_Format(formats),
         default="table",
         metavar="FORMAT",
-        help=f"One of {', '.join(formats)}TEMPLATE. Progress goes to standard error.",
+        help=f"The output format: {', '.join(formats)}TEMPLATE (default: table). Progress goes to standard error.",
     )
 
 
 def for_programs(output: str) -> bool:
-    """Whether an answer is wanted as data."""
+    """Return whether the output format is machine-readable."""
     return output not in ("table", "wide")
 
 
 def run(func: F) -> F:
-    """The argument ``RUN``."""
+    """Add the ``RUN`` argument to a command."""
     return click.argument("run", shell_complete=completion.runs)(func)
 
 
 def source(func: F) -> F:
-    """``--source``."""
-    text = "Rebuild from this source (by its name in the survey)."
+    """Add ``--source`` to a command."""
+    text = (
+        "Rebuild from this source, using its ID as `requorum survey` lists it. Use this option to resolve an "
+        "undecided verdict or to override the best source."
+    )
     return click.option("--source", default="", metavar="ID", shell_complete=completion.sources, help=text)(func)
 
 
 def explain(func: F) -> F:
-    """``--explain``."""
-    return click.option("--explain", is_flag=True, help="Also show why: the rule, and what proves it.")(func)
+    """Add ``--explain`` to a command."""
+    return click.option(
+        "--explain",
+        is_flag=True,
+        help="Also show the rule that decided the verdict, the evidence for it, and every source.",
+    )(func)
 
 
 def duration(name: str, default: str | None, text: str) -> Callable[[F], F]:
-    """A timeout option, in seconds. A number without a unit is seconds."""
+    """Return a decorator that adds a timeout option, parsed into seconds. The default unit is seconds."""
     parse = partial(_seconds, bare_unit="s", below=1e6, examples="90s, 10m or 1h")
     return click.option(name, default=default, callback=parse, metavar="TIME", help=text)
 
 
 def age(name: str, text: str) -> Callable[[F], F]:
-    """An age option, in seconds. The unit is required: ``30`` taken for seconds would select nearly everything."""
+    """Return a decorator that adds an age option, parsed into seconds.
+
+    The unit is required, because reading ``30`` as seconds instead of days would select nearly every run.
+    """
     parse = partial(_seconds, bare_unit="", below=math.inf, examples="12h, 30d or 2w")
     return click.option(name, callback=parse, metavar="DURATION", help=text)
 
@@ -84,7 +94,7 @@ def age(name: str, text: str) -> Callable[[F], F]:
 def _seconds(
     _ctx: click.Context, _param: click.Parameter, value: str | None, *, bare_unit: str, below: float, examples: str
 ) -> float | None:
-    """Parse a number with one of the units s, m, h, d and w."""
+    """Convert a duration with the unit s, m, h, d or w to seconds."""
     if value is None:
         return None
     units = {"s": 1, "m": 60, "h": 3600, "d": 86400, "w": 7 * 86400}
@@ -94,13 +104,16 @@ def _seconds(
     except (ValueError, KeyError):
         seconds = math.nan
     if not 0 <= seconds < below:
-        raise click.BadParameter(f"not a duration: {value!r}; use {examples}")
+        raise click.BadParameter(f"invalid duration {value!r}; use a value such as {examples}")
     return seconds
 
 
 def again(where: HostSelection, powered_off: Sequence[str] = ()) -> list[str]:
-    """The options that name the same hosts once more, as far as they were typed."""
-    words = _given(
+    """Return the arguments that give another command the same hosts and credentials.
+
+    ``-i`` is included only if it was given on the command line.
+    """
+    args = _given(
         ("-i", str(where.inventory_path or "") if where.typed else ""),
         ("--hosts", where.hosts),
         ("--cluster", where.cluster),
@@ -109,14 +122,14 @@ def again(where: HostSelection, powered_off: Sequence[str] = ()) -> list[str]:
         ("--etcd-dir", str(where.etcd_dir or "")),
         *(("--powered-off", name) for name in powered_off),
     )
-    words += auth_options.again(where.etcd_auth)
-    return [*words, "-K"] if where.password is _password else words
+    args += auth_options.again(where.etcd_auth)
+    return [*args, "-K"] if where.password is _password else args
 
 
 def sources_again(
     *, snapshots: Sequence[str] = (), source: str = "", without: Sequence[str] = (), seen_revision: int = 0
 ) -> list[str]:
-    """The same for what a recovery is to be made from."""
+    """Return the arguments that give another command the same sources, excluded hosts and seen revision."""
     return _given(
         *(("--snapshot", name) for name in snapshots),
         ("--source", source),
@@ -130,34 +143,37 @@ def _given(*pairs: tuple[str, str]) -> list[str]:
 
 
 def where(func: F) -> F:
-    """All that says which hosts are meant, and which cluster on them; the command gets one :class:`HostSelection`."""
+    """Add the host, cluster and etcd credential options. The command receives a HostSelection as ``where``."""
 
     @functools.wraps(func)
-    def wrapped(*args: Any, where: HostSelection, cluster: str, **others: Any) -> Any:
+    def wrapped(*args: Any, where: HostSelection, cluster: str, **kwargs: Any) -> Any:
         from requorum.cli.terminal import host_options
 
-        where = replace(where, cluster=cluster, etcd_auth=auth_options.take(others))
+        where = replace(where, cluster=cluster, etcd_auth=auth_options.take(kwargs))
         host_options.remember(again(where))
-        return func(*args, where=where, **others)
+        return func(*args, where=where, **kwargs)
 
-    made: Any = wrapped
+    command: Any = wrapped
     for option in reversed(auth_options.OPTIONS):
-        made = option(made)
-    made = click.option(
+        command = option(command)
+    command = click.option(
         "--cluster",
         default="",
         envvar="REQUORUM_CLUSTER",
         metavar="NAME",
-        help="Another etcd on the same hosts, such as events (etcd-events); recover, shutdown and startup take all, too.",
-    )(made)
-    result: F = hosts(made)
+        help="Select another etcd cluster on the same hosts: 'events' for Kubespray's etcd-events, or a "
+        "cluster defined in the inventory. The recover, shutdown, startup and status commands also accept "
+        "'all'.",
+    )(command)
+    result: F = hosts(command)
     return result
 
 
 def hosts(func: F) -> F:
-    """``-i``, ``--hosts`` and what goes with them; the command gets one :class:`HostSelection`. ``-b`` is taken because
-    whoever runs
-    Ansible types it: a user who is not root becomes it by sudo in any case."""
+    """Add the inventory and ssh options. The command receives a HostSelection as ``where``.
+
+    ``-b`` is accepted because Ansible users expect it. It has no effect: a non-root login always uses sudo.
+    """
 
     @functools.wraps(func)
     def wrapped(
@@ -170,13 +186,13 @@ def hosts(func: F) -> F:
         ask_become_pass: bool,
         etcd_dir: Path | None,
         wait: float,
-        **others: Any,
+        **kwargs: Any,
     ) -> Any:
         from requorum.cli.terminal import console as terminal_console
         from requorum.operations.hosts import HostSelection
 
         source = click.get_current_context().get_parameter_source("inventory_path")
-        at = HostSelection(
+        selection = HostSelection(
             inventory_path=inventory_path,
             hosts=hosts,
             user=user,
@@ -188,22 +204,34 @@ def hosts(func: F) -> F:
             accept=_accept if sys.stdin.isatty() and sys.stderr.isatty() else None,
             tell=functools.partial(terminal_console.say, err=True),
         )
-        return func(*args, where=at, **others)
+        return func(*args, where=selection, **kwargs)
 
-    made: Any = wrapped
+    command: Any = wrapped
     for option in (
-        duration("--wait", "0", "How long to wait for hosts that are still booting (90s, 10m, 1h)."),
+        duration(
+            "--wait", "0", "How long to wait for hosts that are still booting, such as 90s, 10m or 1h (default: 0)."
+        ),
         etcd_dir,
-        click.option("-K", "--ask-become-pass", is_flag=True, help="Ask for the sudo password of the hosts."),
+        click.option(
+            "-K", "--ask-become-pass", is_flag=True, help="Prompt once for the sudo password to use on the hosts."
+        ),
         click.option("-b", "--become", is_flag=True, hidden=True),
-        click.option("--private-key", default="", metavar="FILE", help="The key to log in with, as Ansible's."),
-        click.option("-u", "--user", default="", help="Whom to log in as where the inventory does not say it."),
+        click.option(
+            "--private-key",
+            default="",
+            metavar="FILE",
+            help="The ssh private key to use if the inventory does not specify one.",
+        ),
+        click.option(
+            "-u", "--user", default="", help="The ssh user to log in as if the inventory does not specify one."
+        ),
         click.option(
             "--hosts",
             default="",
             metavar="A,B,C",
             shell_complete=completion.hosts,
-            help="Host names instead of an inventory.",
+            help="Comma-separated hosts (HOST or USER@HOST) to use instead of an inventory. With -i, use only "
+            "these hosts from the inventory.",
         ),
         click.option(
             "-i",
@@ -211,66 +239,71 @@ def hosts(func: F) -> F:
             "inventory_path",
             type=click.Path(path_type=Path),
             envvar=["REQUORUM_INVENTORY", "ANSIBLE_INVENTORY"],
-            help="An Ansible (Kubespray) inventory, or requorum's own (default: ./requorum.yaml or ./inventory.yaml).",
+            help="An Ansible (Kubespray) inventory file or directory, or a requorum inventory (default: "
+            "./requorum.yaml, then ./inventory.yaml).",
         ),
     ):
-        made = option(made)
-    result: F = made
+        command = option(command)
+    result: F = command
     return result
 
 
 def _accept(text: str) -> bool:
-    """Show host keys, and ask whether they are the right ones."""
+    """Show ssh host keys, and return whether the operator trusts them."""
     from requorum.cli.terminal import console
 
     console.console(err=True).print(*text.split("\n"), sep="\n")
-    return click.confirm("Are these their keys?", err=True)
+    return click.confirm("Are these host keys correct?", err=True)
 
 
-@functools.cache  # nobody types it twice
+@functools.cache  # prompt only once
 def _password() -> str:
-    return str(click.prompt("sudo password of the hosts", hide_input=True, err=True))
+    return str(click.prompt("sudo password for the hosts", hide_input=True, err=True))
 
 
 def etcd_dir(func: F) -> F:
-    """``--etcd-dir``."""
+    """Add ``--etcd-dir`` to a command."""
     return click.option(
         "--etcd-dir",
         "--tools",
         type=click.Path(path_type=Path, exists=True, file_okay=False),
-        help="The folder with etcd, etcdctl and etcdutl (default: the inventory's tools, then the PATH).",
+        help="The directory on this machine that contains etcd, etcdctl and etcdutl (default: the inventory's "
+        "'tools' setting, then PATH). Hosts that lack these binaries get a copy when needed.",
     )(func)
 
 
 def snapshots(func: F) -> F:
-    """``--snapshot``."""
+    """Add ``--snapshot`` to a command."""
     return click.option(
         "--snapshot",
         "snapshots",
         multiple=True,
-        help="A snapshot file to consider as a source, here or on a host (HOST:/path). Can be repeated.",
+        help="A snapshot to consider as a source: a file on this machine, or HOST:/PATH for a host in the "
+        "inventory. Can be repeated.",
     )(func)
 
 
 def seen_revision(func: F) -> F:
-    """``--seen-revision``."""
+    """Add ``--seen-revision`` to a command."""
     return click.option(
         "--seen-revision",
         type=click.IntRange(min=0),
         default=0,
         metavar="N",
-        help="A revision that was certainly served, from your monitoring or an API object's resourceVersion.",
+        help="A revision that the cluster is known to have reached, taken from monitoring or a Kubernetes "
+        "object's resourceVersion. If the data ends at a lower revision, the command reports lost writes.",
     )(func)
 
 
 def powered_off(func: F) -> F:
-    """``--powered-off``."""
+    """Add ``--powered-off`` to a command."""
     return click.option(
         "--powered-off",
         multiple=True,
         metavar="NAME",
         shell_complete=completion.hosts,
-        help="A host that is certainly off, or its member's name or ID. Can be repeated.",
+        help="Declare that a host is powered off, and skip it. Use this only if you are sure. Accepts a host "
+        "name, member name or hexadecimal member ID. Can be repeated.",
     )(func)
 
 

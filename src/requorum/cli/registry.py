@@ -1,4 +1,4 @@
-"""The commands, by what they are for. Each is imported when it is called: help must not wait for what it does not need."""
+"""The root command and its table of subcommands. Subcommands are imported on demand to keep help fast."""
 
 import difflib
 import importlib
@@ -11,12 +11,12 @@ from requorum import __version__, errors
 from requorum.cli import env_vars, log
 
 COMMANDS = {
-    "Look (read-only)": {
-        "survey": ("survey", "Show what to do, and what would be lost."),
+    "Diagnose (read-only)": {
+        "survey": ("survey", "Read the disks; show how to recover and what would be lost."),
         "plan": ("plan", "Print every step of a recovery, with its exact commands."),
-        "check": ("check", "Check the cluster, and whether it could be recovered now."),
-        "status": ("status", "List what is left on the hosts, and how to clear it."),
-        "runs": ("runs", "List every run: who did what, when, and how it ended."),
+        "check": ("check", "Check the cluster's health and readiness for a recovery."),
+        "status": ("status", "List leftover fences, locks and data, and how to clear them."),
+        "runs": ("runs", "List past and unfinished runs, with their outcomes."),
     },
     "Act (CHANGES the hosts)": {
         "on-call": ("on_call", "Walk through a recovery, one question at a time."),
@@ -25,32 +25,34 @@ COMMANDS = {
         "hooks": ("hooks", "Run the after-recovery hooks that failed or never ran."),
         "member replace": ("member", "Replace a broken member while the others still have quorum."),
         "fence": ("fence", "Stop etcd on every host, and keep it stopped."),
-        "harden": ("harden", "Keep a wiped member from founding a cluster of its own."),
+        "harden": ("harden", "Prevent a wiped member from bootstrapping a new cluster."),
         "cleanup": ("runs", "Delete the old data that a run kept. This cannot be undone."),
     },
     "Prevent (CHANGES the hosts)": {
-        "shutdown": ("power", "Stop Kubernetes and etcd in order, and certify the disks."),
-        "startup": ("power", "Check clocks and disks, then bring everything back."),
-        "maintain": ("maintain", "Compact and defragment the db; end a NOSPACE alarm."),
+        "shutdown": ("power", "Stop Kubernetes and etcd in order; record the disks' state."),
+        "startup": ("power", "Check clocks and disks, then start etcd and Kubernetes."),
+        "maintain": ("maintain", "Compact and defragment the dbs; disarm a NOSPACE alarm."),
     },
     "Undo (CHANGES the hosts)": {
-        "rollback": ("rollback", "Put everything back as it was before a run."),
+        "rollback": ("rollback", "Restore the data and configuration from before a run."),
     },
-    "Prepare (leaves the hosts alone)": {
+    "Prepare (does not change the hosts)": {
         "init": ("init", "Write an inventory, so that -i is no longer needed."),
-        "rehearse": ("rehearse", "Break a real etcd cluster on this machine, and recover it."),
+        "rehearse": ("rehearse", "Break and recover a temporary etcd cluster on this machine."),
         "completion": ("help", "Print the completion script for bash, zsh or fish."),
         "help": ("help", "Explain verdicts, exit codes, the inventory, or safety."),
     },
-    "Files (leaves the hosts alone)": {
-        "inspect": ("inspect", "Explain a data dir, a db, a snapshot or a WAL."),
-        "rebuild": ("rebuild", "Build the best snapshot that copied data dirs hold."),
-        "evidence": ("evidence", "Pack what a post-mortem needs into one file. No secrets."),
+    "Files (does not change the hosts)": {
+        "inspect": ("inspect", "Describe a data dir, db, snapshot or WAL, and report damage."),
+        "rebuild": ("rebuild", "Build a snapshot from copies of the members' data dirs."),
+        "evidence": ("evidence", "Archive a run's records for a post-mortem, without secrets."),
     },
 }
-"""Of each command its module in this folder, and one sentence for ``requorum --help``."""
+"""Each command's module in ``cli.commands`` and its one-line summary, grouped by help section."""
 
-_BY_NAME = {typed.split()[0]: (module, does) for group in COMMANDS.values() for typed, (module, does) in group.items()}
+_BY_NAME = {
+    name.split()[0]: (module, summary) for group in COMMANDS.values() for name, (module, summary) in group.items()
+}
 _MEANT = {
     "doctor": "check --ready",
     "restore": "recover",
@@ -59,11 +61,11 @@ _MEANT = {
     "defrag": "maintain",
     "undo": "rollback",
 }
-"""What other tools call a thing."""
+"""Command names from other tools, mapped to the requorum command to suggest."""
 
 
 class _Commands(click.Group):
-    """Answers help, completion and misspelt commands from the table."""
+    """A group that lists, completes and suggests commands from ``COMMANDS`` without importing them."""
 
     def list_commands(self, ctx: click.Context) -> list[str]:
         return list(_BY_NAME)
@@ -86,21 +88,23 @@ class _Commands(click.Group):
     def resolve_command(
         self, ctx: click.Context, args: list[str]
     ) -> tuple[str | None, click.Command | None, list[str]]:
-        near = [_MEANT[args[0]]] if args[0] in _MEANT else difflib.get_close_matches(args[0], _BY_NAME, n=1)
-        if near and args[0] not in _BY_NAME and not ctx.resilient_parsing:
-            ctx.fail(f"No such command '{args[0]}'. Did you mean '{near[0]}'?")
+        matches = [_MEANT[args[0]]] if args[0] in _MEANT else difflib.get_close_matches(args[0], _BY_NAME, n=1)
+        if matches and args[0] not in _BY_NAME and not ctx.resilient_parsing:
+            ctx.fail(f"No such command '{args[0]}'. Did you mean '{matches[0]}'?")
         return super().resolve_command(ctx, args)
 
     def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
-        width = max(len(typed) for group in COMMANDS.values() for typed in group)
+        width = max(len(name) for group in COMMANDS.values() for name in group)
         for purpose, group in COMMANDS.items():
             with formatter.section(purpose):
-                formatter.write_dl([(typed.ljust(width), does) for typed, (_, does) in group.items()])
+                formatter.write_dl([(name.ljust(width), summary) for name, (_, summary) in group.items()])
 
     def shell_complete(self, ctx: click.Context, incomplete: str) -> list[CompletionItem]:
         if not incomplete or incomplete[0].isalpha():
             return [
-                CompletionItem(name, help=does) for name, (_, does) in _BY_NAME.items() if name.startswith(incomplete)
+                CompletionItem(name, help=summary)
+                for name, (_, summary) in _BY_NAME.items()
+                if name.startswith(incomplete)
             ]
         return super().shell_complete(ctx, incomplete)
 
@@ -124,7 +128,7 @@ def _exit_codes() -> str:
 )
 @click.version_option(__version__, prog_name="requorum")
 def cli() -> None:
-    """Bring a dead etcd cluster back, with nothing lost that its disks still hold.
+    """Recover a dead etcd cluster without losing anything that is still on disk.
 
-    Start with `requorum survey`: it only reads. New to this? `requorum on-call` leads the way.
+    Start with `requorum survey`, which changes nothing. For a guided recovery, run `requorum on-call`.
     """

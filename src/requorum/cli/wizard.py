@@ -1,4 +1,4 @@
-"""The questions of ``requorum on-call``. It decides nothing: whatever changes a host is the very command that it shows."""
+"""The interactive flow of ``requorum on-call``. It changes hosts only by running the commands that it shows."""
 
 import os
 from collections.abc import Sequence
@@ -34,7 +34,7 @@ class _Answers:
     powered_off: list[str] = field(default_factory=list)
     snapshots: list[str] = field(default_factory=list)
     off_hosts: list[str] = field(default_factory=list)
-    """The inventory's hosts among ``powered_off``. Other names may mean nothing after a rebuild."""
+    """The inventory hosts in ``powered_off``. Member names and IDs may no longer be valid after a rebuild."""
     login_offered: bool = False
 
     @property
@@ -47,124 +47,129 @@ class _Answers:
 
 
 def walk(where: HostSelection) -> int:
-    """From the first question to the proof; returns the exit code of what was done."""
-    _say("Nothing is changed before you say so. Enter alone is always the careful answer.")
-    said = _Answers(_hosts(where))
+    """Guide the operator through survey, decision, action and final check, and return the exit code."""
+    _say("Nothing is changed until you confirm. Press Enter for the safe default.")
+    answers = _Answers(_hosts(where))
     with repeats.suppressed():
-        words = _unfinished(said)
-        if not words:
-            _heading("1/4 Look at every disk")
-            judged = _survey(said)
+        args = _unfinished(answers)
+        if not args:
+            _heading("1/4 Survey the disks")
+            judged = _survey(answers)
             _heading("2/4 Decide")
-            words = _decision(said, judged)
+            args = _decision(answers, judged)
         code = errors.DONE
-        if words:
+        if args:
             _heading("3/4 Act")
-            code = _run(words)
-    again = next_command.typed("on-call", *options.again(said.where))
-    if words[:1] == ["rollback"]:
-        _say(f"To begin anew: {again}")
+            code = _run(args)
+    restart_command = next_command.typed("on-call", *options.again(answers.where))
+    if args[:1] == ["rollback"]:
+        _say(f"Run `{restart_command}` to start over.")
         return code
     _heading("4/4 Check the result")
-    check = ["check", *options.again(said.where, said.off_hosts)]
+    check = ["check", *options.again(answers.where, answers.off_hosts)]
     try:
-        checked = _run(check)
+        check_code = _run(check)
     except (RequorumError, click.Abort, KeyboardInterrupt) as err:
-        if not words:
+        if not args:
             raise
-        _say("", f"It is done, but the final check failed: {str(err) or 'interrupted'}")
-        _say(f"Check again with: {next_command.typed(*check)}")
+        _say("", f"The command finished, but the final check failed: {str(err) or 'interrupted'}")
+        _say(f"Run `{next_command.typed(*check)}` to check again.")
         return errors.DONE_WITH_WARNINGS
-    if checked == RequorumError.exit_code:
+    if check_code == RequorumError.exit_code:
         _say(
             "",
-            f"Something is left to do. For that: {again}"
-            if words
+            f"A critical problem remains. Run `{restart_command}` to address it."
+            if args
             else "Nothing was changed. A critical problem remains.",
         )
     else:
-        outcome = "Done. The cluster is serving." if words else "Nothing was changed. The cluster is serving."
-        _say("", f"{outcome} Read the warnings above." if code or checked else outcome)
-    if not words:
-        return checked
-    return errors.DONE_WITH_WARNINGS if code or checked else errors.DONE  # 1 would say that nothing was changed
+        outcome = "Done. The cluster is serving." if args else "Nothing was changed. The cluster is serving."
+        _say("", f"{outcome} Read the warnings above." if code or check_code else outcome)
+    if not args:
+        return check_code
+    return errors.DONE_WITH_WARNINGS if code or check_code else errors.DONE  # 1 would mean that nothing was changed
 
 
 def _hosts(where: HostSelection) -> HostSelection:
     if where.given or any(Path(name).is_file() for name in find.DEFAULTS):
         return where
     for _ in range(confirm.TRIES):
-        _say("", "Where does etcd run? Type the path of an inventory (Kubespray's will do), or the hosts: cp1,cp2,cp3")
+        _say(
+            "",
+            "Where does etcd run? Enter the path to an inventory (Kubespray or requorum), or a list of hosts such "
+            "as cp1,cp2,cp3.",
+        )
         answer = _ask("Inventory or hosts")
         if not answer:
             break
         path = Path(os.path.expanduser(answer))
         is_path = "/" in answer or path.exists() or path.suffix in (".yaml", ".yml", ".ini")
-        named = (
+        selection = (
             replace(where, inventory_path=path, typed=True)
             if is_path
             else replace(where, hosts=",".join(answer.replace(",", " ").split()))
         )
         try:
-            named.inventory()
+            selection.inventory()
         except UsageError as err:
             _say(err.message)
         else:
-            return named
-    raise UsageError("no inventory was named", hint="name one with -i FILE, or hosts with --hosts A,B,C")
+            return selection
+    raise UsageError("no inventory or hosts were specified", hint="pass `-i FILE` or `--hosts A,B,C`")
 
 
-def _survey(said: _Answers) -> SurveyAndVerdict:
-    _show(["survey", "--verify", *said.words])
-    with hosts.opened(said.where, said.powered_off) as world:
-        judged = surveys.judged(surveys.survey_hosts(world, said.snapshots, said.powered_off, in_full=True))
-        _offer_login(said, world, judged.survey)
-    said.off_hosts = [host.name for host in judged.survey.powered_off]
+def _survey(answers: _Answers) -> SurveyAndVerdict:
+    _show(["survey", "--verify", *answers.words])
+    with hosts.opened(answers.where, answers.powered_off) as cluster:
+        judged = surveys.judged(surveys.survey_hosts(cluster, answers.snapshots, answers.powered_off, in_full=True))
+        _offer_login(answers, cluster, judged.survey)
+    answers.off_hosts = [host.name for host in judged.survey.powered_off]
     render.survey_and_verdict(
-        judged.survey, judged.verdict, explain=False, needs=plan.obstacle(world, judged, said.powered_off)
+        judged.survey, judged.verdict, explain=False, needs=plan.obstacle(cluster, judged, answers.powered_off)
     )
     return judged
 
 
-def _offer_login(answers: _Answers, world: hosts.ClusterAccess, survey: Survey) -> None:
+def _offer_login(answers: _Answers, cluster: hosts.ClusterAccess, survey: Survey) -> None:
     """Offer the password prompt, once, if the cluster needs credentials and none were given."""
-    if answers.login_offered or not (problem := access.check_on_disk(survey, world.connections)):
+    if answers.login_offered or not (problem := access.check_on_disk(survey, cluster.connections)):
         return
     answers.login_offered = True
-    if problem.kind == "missing" and _yes(
-        "etcd has authentication enabled. Do you have the password of its root user?"
-    ):
+    if problem.kind == "missing" and _yes("etcd authentication is enabled. Do you have the root user's password?"):
         answers.where = replace(answers.where, etcd_auth=replace(answers.where.etcd_auth, ask=True))
 
 
-def _unfinished(said: _Answers) -> list[str]:
-    """The command for a run that these hosts know and that has not ended; none where there is no such run."""
+def _unfinished(answers: _Answers) -> list[str]:
+    """Ask how to handle unfinished runs on the hosts. Return the chosen command's arguments, or an empty list."""
     where = (
-        said.where if said.where.hosts else replace(said.where, inventory_path=said.where.inventory().path, typed=True)
+        answers.where
+        if answers.where.hosts
+        else replace(answers.where, inventory_path=answers.where.inventory().path, typed=True)
     )
-    left = [run for run in runs.known(where).on_hosts if run.state not in (journal.FINISHED, journal.ROLLED_BACK)]
-    if not left:
+    unfinished = [run for run in runs.known(where).on_hosts if run.state not in (journal.FINISHED, journal.ROLLED_BACK)]
+    if not unfinished:
         return []
-    with hosts.opened(where) as world:
-        survey = surveys.survey_hosts(world, in_full=False)
-        _offer_login(said, world, survey)
-    where = replace(where, etcd_auth=said.where.etcd_auth)
-    _heading("First: an unfinished run")
-    for run in reversed(left):
-        _say(f"Run {run.run} has not come to its end. Ask whether a colleague is still at it.")
+    with hosts.opened(where) as cluster:
+        survey = surveys.survey_hosts(cluster, in_full=False)
+        _offer_login(answers, cluster, survey)
+    where = replace(where, etcd_auth=answers.where.etcd_auth)
+    _heading("Unfinished run found")
+    for run in reversed(unfinished):
+        _say(f"Run {run.run} is unfinished. Check whether a colleague is still working on it.")
         if is_power_run(run.run):
-            if _yes("It was switching the cluster off or on. Switch everything on?"):
+            if _yes("That run was a shutdown or startup. Start the cluster?"):
                 return ["startup", *options.again(where)]
             continue
-        if not run.state and _yes("Go on with it?"):
-            said.off_hosts = _certainly_off(said, [host.name for host in survey.hosts if host.unreachable])
-            gone = options.sources_again(without=_taking_part(run.run, said.off_hosts))
-            return ["resume", run.run, *options.again(where), *gone]
+        if not run.state and _yes("Resume the run?"):
+            answers.off_hosts = _certainly_off(answers, [host.name for host in survey.hosts if host.unreachable])
+            without_args = options.sources_again(without=_taking_part(run.run, answers.off_hosts))
+            return ["resume", run.run, *options.again(where), *without_args]
         if gates.living(survey):
             _say(
-                "The cluster serves now. Taking a recovery back STOPS it, and takes the writes since then out of service."
+                "The cluster is serving. Rolling back a recovery STOPS the cluster and sets aside all writes "
+                "accepted since that recovery."
             )
-        if _yes("Put everything back as it was before it?"):
+        if _yes("Roll back the run?"):
             return ["rollback", run.run, *options.again(where)]
         if not gates.living(survey):
             raise _stopped("runs", *options.again(where))
@@ -172,126 +177,147 @@ def _unfinished(said: _Answers) -> list[str]:
 
 
 def _taking_part(run: str, off: list[str]) -> list[str]:
-    """Leave out the hosts that were off before the run began, as far as this machine knows its plan."""
+    """Return the hosts in ``off`` that are part of the run, or all of them if this machine lacks its plan."""
     return [*filter(names.of_plan(journal.load_plan(run)).knows, off)] if journal.known_here(run) else off
 
 
-def _decision(said: _Answers, judged: SurveyAndVerdict) -> list[str]:
-    """The command that the operator chooses; none where the cluster runs, and nothing is to be done."""
+def _decision(answers: _Answers, judged: SurveyAndVerdict) -> list[str]:
+    """Ask the operator how to act on the verdict, and return the chosen command's arguments.
+
+    Return an empty list if the cluster is running and no action is chosen.
+    """
     if judged.verdict.kind in (model.HEALTHY, model.REPLACE_MEMBERS):
-        _say("The cluster runs: it must not be restored.")
-        _say(*(f"To start it: {line}" for line in next_command.starts(judged.survey, judged.verdict)))
+        _say("The cluster is running. Do not restore it.")
+        _say(
+            *(
+                f"To start the stopped member, run: {line}"
+                for line in next_command.starts(judged.survey, judged.verdict)
+            )
+        )
         for name in advice.to_replace(judged.survey, judged.verdict):
-            if _can_replace(said, name) and _yes(f"{name} cannot start on its disk. Replace it? Its old data is kept."):
-                return ["member", "replace", name, *said.hosts]
+            if _can_replace(answers, name) and _yes(
+                f"{name} cannot start from its data. Replace it? Its old data is kept."
+            ):
+                return ["member", "replace", name, *answers.hosts]
         return []
-    if next_command.is_shut_down(judged.survey, judged.verdict) and _yes("It was shut down on purpose. Start it?"):
-        return ["startup", *said.hosts]
+    if next_command.is_shut_down(judged.survey, judged.verdict) and _yes(
+        "The cluster was shut down intentionally. Start it?"
+    ):
+        return ["startup", *answers.hosts]
     if not gates.living(judged.survey):
-        judged = _with_backup(said, _without_silent(said, judged))
-    verdict, words = judged.verdict, ["recover", *said.words]
+        judged = _with_backup(answers, _without_silent(answers, judged))
+    verdict, args = judged.verdict, ["recover", *answers.words]
     if next_command.can_choose(judged.survey, verdict):
-        _say("The disks do not tell which is right. What only the others hold is given up. If in doubt, stop and ask.")
+        _say(
+            "The disks do not show which source is correct. The recovered cluster will lack any writes that exist "
+            "only in the other sources. If in doubt, cancel and ask for help."
+        )
         sources = {str(number): source.id for number, source in enumerate(verdict.sources, 1)}
-        if chosen := sources.get(_ask("The number of the source to keep (Enter: stop)")):
-            _gate_recovery(said, judged, chosen)
-            return [*words, "--source", chosen]
-        raise _stopped("survey", "--explain", *said.words)
-    _gate_recovery(said, judged)
-    if not _yes("Recover the cluster as the verdict says? It can be rolled back."):
-        raise _stopped(*words)
-    return words
+        if chosen := sources.get(_ask("Number of the source to keep (press Enter to cancel)")):
+            _gate_recovery(answers, judged, chosen)
+            return [*args, "--source", chosen]
+        raise _stopped("survey", "--explain", *answers.words)
+    _gate_recovery(answers, judged)
+    if not _yes("Recover the cluster as described above? You can roll back later."):
+        raise _stopped(*args)
+    return args
 
 
-def _gate_recovery(said: _Answers, judged: SurveyAndVerdict, source: str = "") -> None:
-    """Raise the error with which ``recover`` would end before it changes anything."""
+def _gate_recovery(answers: _Answers, judged: SurveyAndVerdict, source: str = "") -> None:
+    """Run the checks that ``recover`` makes before it changes anything, and raise the same error if one fails."""
     try:
-        with hosts.opened(said.where, said.powered_off) as world:
-            planned = plan.from_verdict(world, judged, powered_off=said.powered_off, source=source)
-            access.gate_recovery(planned.plan, judged.survey, world.connections)
-            precheck.check(planned.plan, world.connections, world.programs)
+        with hosts.opened(answers.where, answers.powered_off) as cluster:
+            planned = plan.from_verdict(cluster, judged, powered_off=answers.powered_off, source=source)
+            access.gate_recovery(planned.plan, judged.survey, cluster.connections)
+            precheck.check(planned.plan, cluster.connections, cluster.programs)
     except RequorumError as err:
         _say("The cluster cannot be recovered yet.")
-        retry = next_command.typed("recover", *said.words, *options.sources_again(source=source))
-        err.hint = "; ".join(filter(None, [err.hint, f"to try again: {retry}"]))
+        retry = next_command.typed("recover", *answers.words, *options.sources_again(source=source))
+        err.hint = "; ".join(filter(None, [err.hint, f"run `{retry}` to try again"]))
         raise
 
 
-def _can_replace(said: _Answers, name: str) -> bool:
-    """Return whether a replacement would begin; if not, say why."""
+def _can_replace(answers: _Answers, name: str) -> bool:
+    """Return whether the member can be replaced now. If it cannot, print the reason."""
     try:
-        with hosts.opened(said.where, said.powered_off) as world:
-            replacement.plan_replacement(world, name, powered_off=said.powered_off)
+        with hosts.opened(answers.where, answers.powered_off) as cluster:
+            replacement.plan_replacement(cluster, name, powered_off=answers.powered_off)
     except (Refused, UsageError) as err:
-        _say(f"{name} cannot start on its disk, and cannot be replaced yet: {err.message}")
-        _say(*([f"What helps: {err.hint}"] if err.hint else []))
+        _say(f"{name} cannot start from its data, and cannot be replaced yet: {err.message}")
+        _say(*([f"Hint: {err.hint}"] if err.hint else []))
         return False
     return True
 
 
-def _without_silent(said: _Answers, judged: SurveyAndVerdict) -> SurveyAndVerdict:
-    """First the hosts that do not answer, then the voters that the inventory has no host for."""
-    while left := [name for name in _not_vouched_for(said, judged) if name not in said.powered_off]:
-        said.powered_off += _certainly_off(said, left)
-        judged = _survey(said)
+def _without_silent(answers: _Answers, judged: SurveyAndVerdict) -> SurveyAndVerdict:
+    """Have the operator confirm that all missing members are off, and return the updated survey and verdict.
+
+    Ask about unreachable hosts first, then about voters that have no host in the inventory.
+    """
+    while unconfirmed := [name for name in _not_vouched_for(answers, judged) if name not in answers.powered_off]:
+        answers.powered_off += _certainly_off(answers, unconfirmed)
+        judged = _survey(answers)
     return judged
 
 
-def _not_vouched_for(said: _Answers, judged: SurveyAndVerdict) -> list[str]:
-    silent = [member.host for member in judged.survey.members if not member.reachable]
-    if silent or not judged.verdict.unsurveyed:
-        return silent
-    with hosts.opened(said.where, said.powered_off) as world:
-        vouched = plan.with_members(world, judged.survey, said.powered_off)
-    known = names.of_survey(judged.survey)
-    return [known.label(voter) for voter in judged.verdict.unsurveyed if voter not in vouched]
+def _not_vouched_for(answers: _Answers, judged: SurveyAndVerdict) -> list[str]:
+    unreachable = [member.host for member in judged.survey.members if not member.reachable]
+    if unreachable or not judged.verdict.unsurveyed:
+        return unreachable
+    with hosts.opened(answers.where, answers.powered_off) as cluster:
+        confirmed_off = plan.with_members(cluster, judged.survey, answers.powered_off)
+    member_names = names.of_survey(judged.survey)
+    return [member_names.label(voter) for voter in judged.verdict.unsurveyed if voter not in confirmed_off]
 
 
-def _certainly_off(said: _Answers, silent: list[str]) -> list[str]:
-    """The same names; raises Refused unless the operator vouches for each."""
-    for name in silent:
-        _say(f"{name} was not reached. It is best to bring it back: its disk may hold the newest writes.")
-        if not _yes(f"Is {name} certainly powered off, and will it stay off?"):
-            raise _stopped("on-call", "--wait", "10m", *options.again(said.where))
-    return silent
+def _certainly_off(answers: _Answers, unreachable: list[str]) -> list[str]:
+    """Ask whether each unreachable host is powered off, and return their names. Raise Refused on any "no"."""
+    for name in unreachable:
+        _say(
+            f"{name} could not be reached. Bring it back online if you can, because its disk may have the newest "
+            "writes."
+        )
+        if not _yes(f"Are you sure that {name} is powered off and will stay off?"):
+            raise _stopped("on-call", "--wait", "10m", *options.again(answers.where))
+    return unreachable
 
 
-def _with_backup(said: _Answers, judged: SurveyAndVerdict) -> SurveyAndVerdict:
-    """Ask for one where the disks are not proven to hold everything."""
+def _with_backup(answers: _Answers, judged: SurveyAndVerdict) -> SurveyAndVerdict:
+    """Ask for a backup if the disks may lack writes, and return the updated survey and verdict."""
     while judged.verdict.start is None and not (
-        judged.verdict.source and (said.snapshots or judged.verdict.source.loss.proven_none)
+        judged.verdict.source and (answers.snapshots or judged.verdict.source.loss.proven_none)
     ):
-        answer = _ask("The path of your newest backup, here or as HOST:/path (Enter: none)")
+        answer = _ask("Your newest backup, as a local path or HOST:/path (Enter to skip)")
         if not answer and judged.verdict.kind == model.NOTHING:
             raise NoSource(judged.verdict.summary, changed="nothing was changed")
         if not answer:
             break
-        said.snapshots = [os.path.expanduser(answer)]
+        answers.snapshots = [os.path.expanduser(answer)]
         try:
-            judged = _survey(said)
+            judged = _survey(answers)
         except UsageError as err:
-            said.snapshots = []
+            answers.snapshots = []
             _say(err.message)
     return judged
 
 
-def _stopped(*words: str) -> Refused:
+def _stopped(*args: str) -> Refused:
     return Refused(
-        "stopped, as you said",
+        "canceled at your request",
         code="not-confirmed",
         changed="nothing was changed",
-        hint=f"later: {next_command.typed(*words)}",
+        hint=f"run `{next_command.typed(*args)}` when you are ready to continue",
     )
 
 
-def _run(words: Sequence[str]) -> int:
-    _show(words)
+def _run(args: Sequence[str]) -> int:
+    _show(args)
     program = click.get_current_context().find_root().command
-    return int(program.main(list(words), prog_name="requorum", standalone_mode=False) or 0)
+    return int(program.main(list(args), prog_name="requorum", standalone_mode=False) or 0)
 
 
-def _show(words: Sequence[str]) -> None:
-    console.console(err=True).print(console.styled((f"$ {next_command.typed(*words)}", "cyan")), soft_wrap=True)
+def _show(args: Sequence[str]) -> None:
+    console.console(err=True).print(console.styled((f"$ {next_command.typed(*args)}", "cyan")), soft_wrap=True)
 
 
 def _heading(text: str) -> None:

@@ -1,4 +1,4 @@
-"""``requorum check``: is this cluster well, and could it be recovered right now?"""
+"""``requorum check``: report the cluster's health and its readiness for a recovery."""
 
 from __future__ import annotations
 
@@ -25,9 +25,23 @@ PAGES = ("md", "html")
 @options.where
 @options.powered_off
 @options.seen_revision
-@click.option("--ready", "readiness", is_flag=True, help="Try all that a recovery from here needs; etcd may be down.")
-@click.option("--nagios", is_flag=True, help="Print one line, and exit with 0, 1, 2 or 3 as monitoring plugins do.")
-@click.option("--textfile", type=click.Path(path_type=Path, dir_okay=False), help="Also write metrics for Prometheus.")
+@click.option(
+    "--ready",
+    "readiness",
+    is_flag=True,
+    help="Check the prerequisites of a recovery from this machine instead of the cluster's health. Works even if "
+    "etcd is down.",
+)
+@click.option(
+    "--nagios",
+    is_flag=True,
+    help="Act as a monitoring plugin: print one line, and exit with 0 (ok), 1 (warning), 2 (critical) or 3 (unknown).",
+)
+@click.option(
+    "--textfile",
+    type=click.Path(path_type=Path, dir_okay=False),
+    help="Also write metrics to this file for the Prometheus node exporter, even if no host responds.",
+)
 @options.output(*PAGES)
 def check(
     where: HostSelection,
@@ -38,12 +52,17 @@ def check(
     textfile: Path | None,
     output: str,
 ) -> int:
-    """Check members, hashes, certificates, clocks, alarms, quota, versions, and room for a recovery. Changes nothing.
+    """Check the cluster's health, and whether it could be recovered now. Changes nothing on the hosts.
 
-    --ready checks the way to a recovery instead: ssh, sudo, Python, room, programs, images. With -o md or -o html it makes a page
-    to print, for the day when everything is down.
+    The check covers member status, membership, data hashes, alarms, TLS certificates, clocks, quota, known etcd bugs,
+    backup age and the free space that a recovery needs. To silence a warning that ends in a name in brackets, accept
+    that name in the inventory (see `requorum help inventory`).
 
-    Exits with 0 if all is well, 3 if there are warnings, 1 if something is wrong.
+    With --ready, the command checks ssh, host keys, sudo, Python, free space, etcd binaries, container images and
+    certificates instead. It also estimates the duration and data loss of a recovery. Use -o md or -o html to get that
+    report as a printable page, including the steps of a manual recovery.
+
+    Exits with 0 if the check passes, 3 if there are warnings, and 1 if there is a critical problem.
     """
     from requorum.cli import next_command
     from requorum.cli.render import check as render_check
@@ -56,23 +75,24 @@ def check(
     if readiness or output in PAGES:
         if nagios or textfile or seen_revision:
             raise UsageError(
-                "--ready takes no --nagios, --textfile or --seen-revision", hint="a plain check reports its last result"
+                "--ready cannot be combined with --nagios, --textfile or --seen-revision",
+                hint="omit --ready; a regular check also reports the result of the last readiness check",
             )
         return _ready(where, powered_off, output)
     cluster = where.cluster
     try:
-        with hosts.opened(where, powered_off) as world:
-            cluster = world.inventory.cluster
-            checked = operation.check(world, powered_off=powered_off, seen_revision=seen_revision)
+        with hosts.opened(where, powered_off) as access:
+            cluster = access.inventory.cluster
+            result = operation.check(access, powered_off=powered_off, seen_revision=seen_revision)
     except RequorumError as err:
         render_prometheus.write(textfile, cluster, None)
         if not nagios:
             raise
         console.say(f"ETCD UNKNOWN - {_without_bar(err.message)}")
         return UNKNOWN
-    report = checked.report
-    next_command.remember(checked.judged.survey, checked.judged.verdict)
-    render_prometheus.write(textfile, cluster, checked)
+    report = result.report
+    next_command.remember(result.judged.survey, result.judged.verdict)
+    render_prometheus.write(textfile, cluster, result)
     if nagios:
         size = max((row.db_size for row in report.rows), default=0)
         console.say(
@@ -82,12 +102,12 @@ def check(
     if options.for_programs(output):
         render.data(report, output)
     else:
-        render_check.checked(checked, wide=output == "wide")
+        render_check.checked(result, wide=output == "wide")
     return CODES[report.state]
 
 
 def _without_bar(text: str) -> str:
-    """Monitoring systems take everything after the first ``|`` for performance data."""
+    """Replace each ``|``, because monitoring systems read the text after it as performance data."""
     return text.replace("|", "¦")
 
 
@@ -97,13 +117,13 @@ def _ready(where: HostSelection, powered_off: tuple[str, ...], output: str) -> i
     from requorum.cli.terminal import console as terminal_console
     from requorum.operations import hosts, ready
 
-    with hosts.opened(where, powered_off) as world:
-        report = ready.check_ready(world, powered_off=powered_off)
+    with hosts.opened(where, powered_off) as access:
+        report = ready.check_ready(access, powered_off=powered_off)
     if output in PAGES:
         from requorum.cli.render import readiness_page as render_readiness_page
 
-        whole = where if where.hosts else replace(where, inventory_path=world.inventory.path, typed=True)
-        text = render_readiness_page.markdown(report, options.again(whole))
+        explicit = where if where.hosts else replace(where, inventory_path=access.inventory.path, typed=True)
+        text = render_readiness_page.markdown(report, options.again(explicit))
         terminal_console.document(text if output == "md" else render_readiness_page.html(text))
     elif options.for_programs(output):
         render.data(report, output)

@@ -1,4 +1,4 @@
-"""``requorum evidence``: everything that a post-mortem needs of a run, in one file, and nothing secret."""
+"""``requorum evidence``: archive a run's records for a post-mortem."""
 
 from __future__ import annotations
 
@@ -21,10 +21,16 @@ if TYPE_CHECKING:
     "--save",
     type=click.Path(path_type=Path, dir_okay=False),
     default=None,
-    help="The file to write (default: requorum-RUN.tar.gz).",
+    help="Write the archive to this file (default: requorum-RUN.tar.gz).",
 )
 def evidence(run: str, where: HostSelection, save: Path | None) -> int:
-    """Pack the plan, journal, survey and logs of a run into one file for a post-mortem. It holds no secrets."""
+    """Archive the records of RUN for a post-mortem.
+
+    The archive contains the plan, the survey, the journals from this machine and the hosts, the last lines of etcd's
+    server log, and the current state. It contains no etcd keys or values, certificates or private keys.
+
+    Exits with 3 if some of a host's records are missing.
+    """
     from requorum.cli.terminal import console
     from requorum.operations import evidence as operation
 

@@ -1,4 +1,4 @@
-"""``requorum fence``: stop the bleeding, think later. Nothing can start etcd, or what writes to it, until it is lifted."""
+"""``requorum fence``: stop etcd and the services that write to it, and prevent them from starting."""
 
 from __future__ import annotations
 
@@ -18,9 +18,20 @@ if TYPE_CHECKING:
 
 @click.command()
 @options.where
-@click.option("--lift", is_flag=True, help="Remove the fences of `requorum fence`, and of finished runs.")
 @click.option(
-    "--run", default="", metavar="RUN", help="With --lift: release only this run, even if no member knows it."
+    "--lift",
+    is_flag=True,
+    help="Lift the fences set by `requorum fence`, and start the services that systemd or kubelet ran before. On a "
+    "host that missed the end of a run, also remove that run's lock and its fences on kubelet and the control "
+    "plane; etcd stays fenced on that host.",
+)
+@click.option(
+    "--run",
+    default="",
+    metavar="RUN",
+    help="With --lift, remove only this run's lock, image pins, and fences on kubelet and the control plane, "
+    "even if no member has a record of the run. Refused if the run is unfinished or belongs to another "
+    "cluster in the inventory.",
 )
 @options.powered_off
 @cli_confirm.options
@@ -28,11 +39,13 @@ if TYPE_CHECKING:
 def fence(
     where: HostSelection, lift: bool, run: str, powered_off: tuple[str, ...], yes: bool, confirm: str, output: str
 ) -> int:
-    """Stop etcd and everything that writes to it on every host, and keep it stopped, even after a reboot.
+    """Stop etcd, kubelet and the Kubernetes control plane on the cluster's hosts, and keep them stopped across reboots.
 
-    For a disaster that is still going on: something restarts a broken etcd, or an API server writes to the wrong one.
-    `requorum recover` takes over these fences. --lift removes them and starts what systemd or
-    kubelet ran before.
+    Use this command to prevent further damage, for example if a broken etcd keeps restarting or an API server writes to
+    the wrong etcd. A later `requorum recover` takes over the fences. The command asks for confirmation only if a member
+    responds and has a leader.
+
+    Exits with 3 if only some hosts could be fenced or fully released, and with 1 if none could.
     """
     from requorum.cli.render import common as render
     from requorum.cli.terminal import console
@@ -40,28 +53,28 @@ def fence(
     from requorum.operations import hosts
 
     if run and not lift:
-        raise UsageError("--run needs --lift")
-    with hosts.opened(where, powered_off) as world:
+        raise UsageError("--run requires --lift")
+    with hosts.opened(where, powered_off) as access:
         if lift:
-            done = operation.lift(world, powered_off=powered_off, run=run, options=options.again(where, powered_off))
+            report = operation.lift(access, powered_off=powered_off, run=run, options=options.again(where, powered_off))
         else:
-            done = operation.fence(world, cli_confirm.operator(yes, confirm, output), powered_off=powered_off)
+            report = operation.fence(access, cli_confirm.operator(yes, confirm, output), powered_off=powered_off)
     if options.for_programs(output):
-        render.data(done, output)
+        render.data(report, output)
     else:
-        console.say(*(f"{row.host}: {_outcome(row)}: {row.what}" for row in done.hosts))
-        for row in (row for row in done.hosts if row.command):
-            console.say(f"to bring etcd on {row.host} back, run:", f"  {row.command}")
-    if done.failed and len(done.failed) == len(done.hosts):
-        if kept := [row for row in done.hosts if row.kept_by]:
+        console.say(*(f"{row.host}: {_outcome(row)}: {row.what}" for row in report.hosts))
+        for row in (row for row in report.hosts if row.command):
+            console.say(f"to return etcd on {row.host} to service, run:", f"  {row.command}")
+    if report.failed and len(report.failed) == len(report.hosts):
+        if kept := [row for row in report.hosts if row.kept_by]:
             changes = [f"released {', '.join(row.released)} on {row.host}" for row in kept if row.released]
             raise RequorumError(
                 f"etcd stays fenced on {', '.join(row.host for row in kept)}, and no host was fully released",
                 changed="; ".join(changes),
-                hint=f"run: {kept[0].command}",
+                hint=f"run `{kept[0].command}` to return the member to service",
             )
         raise RequorumError("no host could be " + ("released" if lift else "fenced"))
-    return errors.DONE_WITH_WARNINGS if done.failed else errors.DONE
+    return errors.DONE_WITH_WARNINGS if report.failed else errors.DONE
 
 
 def _outcome(row: FenceRow) -> str:

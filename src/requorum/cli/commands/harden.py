@@ -1,4 +1,4 @@
-"""``requorum harden``: the mend for a warning of ``requorum check``."""
+"""``requorum harden``: prevent a member with an empty data dir from bootstrapping a new cluster."""
 
 from __future__ import annotations
 
@@ -16,23 +16,30 @@ if TYPE_CHECKING:
 
 @click.command()
 @options.where
-@click.option("--restart", is_flag=True, help="Change static pods too: kubelet restarts them, one at a time.")
+@click.option(
+    "--restart",
+    is_flag=True,
+    help="Also change members that run as static pods, one at a time. This makes kubelet restart each of them.",
+)
 @cli_confirm.options
 def harden(where: HostSelection, restart: bool, yes: bool, confirm: str) -> int:
-    """Set initial-cluster-state to existing on every member of a healthy cluster, one after the other.
+    """Set initial-cluster-state to "existing" on every member, one at a time.
 
-    A member whose data dir is ever wiped, or not mounted, then cannot found an empty cluster. Units, containers and plain
-    processes need no restart for that. Exits with 3 if static pods were left as they are.
+    This prevents a member from bootstrapping an empty cluster if its data dir is ever wiped or not mounted. All members
+    must be serving. Members that run as systemd units, containers or plain processes are not restarted. Static pods are
+    skipped unless you pass --restart.
+
+    Exits with 3 if static pods were skipped.
     """
     from requorum.cli.terminal import console
     from requorum.operations import harden as operation
     from requorum.operations import hosts
 
-    done = []
-    with hosts.opened(where) as world:
-        for row in operation.harden(world, cli_confirm.operator(yes, confirm), restart=restart):
+    outcomes = []
+    with hosts.opened(where) as access:
+        for row in operation.harden(access, cli_confirm.operator(yes, confirm), restart=restart):
             console.console().print(f"{row.host}: {row.what}")
-            done.append(row.ok)
-    if not done:
-        console.say("nothing to do: initial-cluster-state is existing on every member")
-    return errors.DONE if all(done) else errors.DONE_WITH_WARNINGS
+            outcomes.append(row.ok)
+    if not outcomes:
+        console.say("nothing to do: initial-cluster-state is already 'existing' on every member")
+    return errors.DONE if all(outcomes) else errors.DONE_WITH_WARNINGS

@@ -17,26 +17,31 @@ if TYPE_CHECKING:
 @options.run
 @options.where
 @click.option("--all", "repeat", is_flag=True, help="Also run the hooks that have already succeeded.")
-@options.duration("--ready-timeout", "30s", "How long to wait for an API server (default: 30s).")
+@options.duration(
+    "--ready-timeout", "30s", "How long to wait for a Kubernetes API server to become ready (default: 30s)."
+)
 @options.output()
 def hooks(run: str, where: HostSelection, repeat: bool, ready_timeout: float, output: str) -> int:
-    """Run the inventory's after_recovery hooks for a finished recovery or startup, from the first that has not succeeded.
+    """Run the inventory's after_recovery hooks for RUN, a finished recovery or startup.
 
-    It does not ask for confirmation. Exits with 3 if a hook fails or cannot run.
+    The hooks run in order, starting with the first one that has not succeeded on this machine. The command does not ask
+    for confirmation.
+
+    Exits with 3 if a hook fails or cannot run.
     """
     from requorum.cli.render import common as render
     from requorum.cli.terminal import console
     from requorum.operations import hooks as operation
 
     operator = confirm.operator(False, "", output)
-    done = operation.run_hooks(run, where, operator, repeat=repeat, ready_seconds=ready_timeout)
+    report = operation.run_hooks(run, where, operator, repeat=repeat, ready_seconds=ready_timeout)
     if options.for_programs(output):
-        render.data(done, output)
+        render.data(report, output)
     else:
-        table = render.table("hook", "where", "result")
-        for hook in done.hooks:
+        table = render.table("hook", "host", "result")
+        for hook in report.hooks:
             table.add_row(hook.name, hook.host, hook.state.replace("-", " "))
         console.console().print(table)
-        for warning in done.warnings:
+        for warning in report.warnings:
             console.say(f"warning: {warning}")
-    return errors.DONE_WITH_WARNINGS if done.warnings else errors.DONE
+    return errors.DONE_WITH_WARNINGS if report.warnings else errors.DONE

@@ -1,4 +1,4 @@
-"""``requorum init``: write requorum's own inventory from what is found on some hosts."""
+"""``requorum init``: inspect the hosts and write a requorum inventory."""
 
 from __future__ import annotations
 
@@ -22,18 +22,21 @@ DEFAULT = "requorum.yaml"
 
 @click.command()
 @options.hosts
-@click.option("--cluster", default="", help="The cluster's name (default: the inventory's).")
+@click.option("--cluster", default="", help="The cluster name to write (default: the name from the given inventory).")
 @click.option(
     "--save",
     type=click.Path(path_type=Path, dir_okay=False),
     default=Path(DEFAULT),
     show_default=True,
-    help="The file to write.",
+    help="Write the inventory to this file, which must not exist yet.",
 )
 def init(where: HostSelection, cluster: str, save: Path) -> int:
-    """Look at the hosts of an Ansible inventory, or at --hosts A,B,C, and write requorum's own inventory of them.
+    """Inspect the hosts given with -i or --hosts, and write a requorum inventory for them.
 
-    It holds roles, units and how to reach the hosts. Names, URLs, directories and certificates are read from the hosts each time.
+    The inventory lists each host's roles, etcd unit and ssh settings. It omits member names, URLs, directories and
+    certificates, because every command reads those from the hosts.
+
+    Exits with 3 if a host was omitted because neither etcd nor an API server was found on it.
     """
     from requorum.cli.terminal import console
     from requorum.hosts.system import files
@@ -43,31 +46,37 @@ def init(where: HostSelection, cluster: str, save: Path) -> int:
     from requorum.operations.survey import survey_hosts
 
     if save.exists():
-        raise UsageError(f"{save} exists already", hint="requorum overwrites nothing: choose another name with --save")
+        raise UsageError(f"{save} already exists", hint="choose another file name with `--save FILE`")
     if not where.given:
-        raise UsageError("no host was named", hint="requorum init --hosts A,B,C, or -i INVENTORY")
-    with opened(where) as world:
-        survey = survey_hosts(world, in_full=False)
+        raise UsageError(
+            "no hosts were specified", hint="run `requorum init --hosts A,B,C` or `requorum init -i INVENTORY`"
+        )
+    with opened(where) as access:
+        survey = survey_hosts(access, in_full=False)
         members = {member.host: member for member in survey.members}
-        seen = {host.name: host for host in survey.hosts}
-        hosts = {host.name: _entry(host, seen[host.name], members.get(host.name)) for host in world.inventory.hosts}
-        hosts |= {host.name: {"roles": [*host.roles], **_way(host)} for host in world.inventory.workers}
-        name = cluster or world.inventory.cluster
-        others = {other: named.as_written() | _settings(named) for other, named in world.inventory.others.items()}
-        accepted = {one.name: {"date": one.date, "reason": one.reason} for one in world.inventory.accepted}
-        after_recovery = [hooks.as_written(hook) for hook in world.inventory.after_recovery.declared]
-    left_out = [host for host, entry in hosts.items() if not entry.get("roles")]
+        surveyed = {host.name: host for host in survey.hosts}
+        hosts = {
+            host.name: _entry(host, surveyed[host.name], members.get(host.name)) for host in access.inventory.hosts
+        }
+        hosts |= {host.name: {"roles": [*host.roles], **_way(host)} for host in access.inventory.workers}
+        name = cluster or access.inventory.cluster
+        others = {other: spec.as_written() | _settings(spec) for other, spec in access.inventory.others.items()}
+        accepted = {
+            warning.name: {"date": warning.date, "reason": warning.reason} for warning in access.inventory.accepted
+        }
+        after_recovery = [hooks.as_written(hook) for hook in access.inventory.after_recovery.declared]
+    omitted = [host for host, entry in hosts.items() if not entry.get("roles")]
     data = {
         "schema": SCHEMA,
         "cluster": name,
-        **({"snapshots": [*world.inventory.snapshots]} if world.inventory.snapshots else {}),
+        **({"snapshots": [*access.inventory.snapshots]} if access.inventory.snapshots else {}),
         **({"clusters": others} if others else {}),
         **({"accepted": accepted} if accepted else {}),
         **({hooks.KEY: after_recovery} if after_recovery else {}),
         "hosts": {host: body for host, body in hosts.items() if body.get("roles")},
     }
     if not data["hosts"]:
-        raise RequorumError("no etcd and no API server was found on these hosts")
+        raise RequorumError("neither etcd nor an API server was found on any of the hosts")
     text = own_yaml.dump(data)
     try:
         from_tree(own_yaml.parse(text), save)
@@ -76,33 +85,33 @@ def init(where: HostSelection, cluster: str, save: Path) -> int:
             f"the new inventory would be invalid: {err.message}", hint=err.hint, changed="nothing was written"
         ) from err
     if not files.create_exclusively(save.absolute(), text.encode()):
-        raise UsageError(f"{save} exists already")
-    console.console().print(f"{save}: {len(data['hosts'])} hosts of cluster {name}")
-    for host in left_out:
+        raise UsageError(f"{save} already exists")
+    console.console().print(f"wrote {save}: {len(data['hosts'])} hosts in cluster {name}")
+    for host in omitted:
         console.console().print(
-            f"left out: {host} ({seen[host].unreachable or 'neither etcd nor an API server is there'})"
+            f"omitted {host}: {surveyed[host].unreachable or 'neither etcd nor an API server was found'}"
         )
-    return errors.DONE_WITH_WARNINGS if left_out else errors.DONE
+    return errors.DONE_WITH_WARNINGS if omitted else errors.DONE
 
 
-def _settings(named: Named) -> dict[str, str]:
-    """Return the keys that the operator set for a deployment. ``as_written`` omits a static pod's manifest."""
-    return {key: getattr(named, key) for key in named.keys if getattr(named, key)}
+def _settings(spec: Named) -> dict[str, str]:
+    """Return the deployment settings that the operator specified, including a static pod's manifest."""
+    return {key: getattr(spec, key) for key in spec.keys if getattr(spec, key)}
 
 
-def _entry(host: Host, seen: HostEvidence, member: MemberEvidence | None) -> dict[str, Any]:
+def _entry(host: Host, surveyed: HostEvidence, member: MemberEvidence | None) -> dict[str, Any]:
 
     roles = []
-    found = member is not None and member.known_deployment is not None and member.known_deployment.supervised
-    if found:
+    runs_etcd = member is not None and member.known_deployment is not None and member.known_deployment.supervised
+    if runs_etcd:
         roles.append("etcd")
-    servers = {service.unit for service in seen.services} | {f"{pod.program}.service" for pod in seen.pods}
-    if "kube-apiserver.service" in servers or ("control-plane" in host.roles and seen.services and not found):
+    servers = {service.unit for service in surveyed.services} | {f"{pod.program}.service" for pod in surveyed.pods}
+    if "kube-apiserver.service" in servers or ("control-plane" in host.roles and surveyed.services and not runs_etcd):
         roles.append("control-plane")
     entry: dict[str, Any] = {"roles": roles, **_way(host)}
-    if found and member is not None and member.known_deployment:
-        named = member.known_deployment.named.as_written()
-        entry.update({"etcd": named} if named else {})
+    if runs_etcd and member is not None and member.known_deployment:
+        spec = member.known_deployment.named.as_written()
+        entry.update({"etcd": spec} if spec else {})
     return entry
 
 
@@ -123,7 +132,7 @@ def _way(host: Host) -> dict[str, Any]:
     ):
         if value:
             entry[key] = value
-    way = ["-o", f"ProxyCommand={client.through(address.via)}"] if address.via else []
-    if way or address.ssh_args:
-        entry["ssh_args"] = [*way, *address.ssh_args]
+    proxy_args = ["-o", f"ProxyCommand={client.through(address.via)}"] if address.via else []
+    if proxy_args or address.ssh_args:
+        entry["ssh_args"] = [*proxy_args, *address.ssh_args]
     return entry

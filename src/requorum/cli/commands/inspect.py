@@ -1,4 +1,4 @@
-"""``requorum inspect``: any file of etcd's, explained offline."""
+"""``requorum inspect``: describe an etcd file or data dir offline."""
 
 from pathlib import Path
 
@@ -10,10 +10,18 @@ from requorum.cli import options
 
 @click.command()
 @click.argument("path", type=click.Path(path_type=Path))
-@click.option("--verify", is_flag=True, help="Read everything: hash, counts, gaps, records, checksums.")
+@click.option(
+    "--verify",
+    is_flag=True,
+    help="Read the files in full: compute the hash, count the keys, and check for gaps, invalid records and bad "
+    "checksums.",
+)
 @options.output()
 def inspect(path: Path, verify: bool, output: str) -> int:
-    """Explain a data dir, a db, a saved snapshot, a WAL (file or folder) or a .snap file. Only reads.
+    """Describe an etcd file or directory, and report any damage found.
+
+    PATH is a data dir, a db, a saved snapshot, a WAL file or directory, or a .snap file. The command changes nothing
+    and does not need a running etcd.
 
     Exits with 3 if it finds damage.
     """
@@ -21,9 +29,9 @@ def inspect(path: Path, verify: bool, output: str) -> int:
     from requorum.cli.render import inspect as render_inspect
     from requorum.operations import inspect as operation
 
-    answer = operation.inspect(path, verify=verify)
+    report = operation.inspect(path, verify=verify)
     if options.for_programs(output):
-        render.data(answer, output)
+        render.data(report, output)
     else:
-        render_inspect.inspection(answer, verify=verify)
-    return errors.DONE_WITH_WARNINGS if answer["damage"] else errors.DONE
+        render_inspect.inspection(report, verify=verify)
+    return errors.DONE_WITH_WARNINGS if report["damage"] else errors.DONE

@@ -1,4 +1,4 @@
-"""``requorum maintain``: room in the db of a cluster that serves."""
+"""``requorum maintain``: reclaim db space in a running cluster."""
 
 from __future__ import annotations
 
@@ -16,13 +16,21 @@ if TYPE_CHECKING:
 
 @click.command()
 @options.where
-@click.option("--dry-run", is_flag=True, help="Only show the sizes, and what fills the db.")
+@click.option(
+    "--dry-run", is_flag=True, help="Show the db sizes and a breakdown of their contents without changing anything."
+)
 @cli_confirm.options
 @options.output()
 def maintain(where: HostSelection, dry_run: bool, yes: bool, confirm: str, output: str) -> int:
-    """Show what fills the db; then compact, defragment one member at a time, and disarm a NOSPACE alarm.
+    """Compact and defragment the dbs of a running cluster, and disarm a NOSPACE alarm.
 
-    A CORRUPT alarm is explained, and never disarmed. Exits with 3 if an alarm still stands, or a db stays near its quota.
+    The command first shows the db sizes and a breakdown of their contents. It then saves a snapshot, compacts to the
+    revision before the newest, and defragments one member at a time, the leader last. It never changes a quota.
+
+    All members must be serving the same data. The command refuses to run while a CORRUPT alarm is active, and never
+    disarms that alarm.
+
+    Exits with 3 if an alarm is still active or a db is still close to its quota.
     """
     from requorum.cli.render import common as render
     from requorum.cli.render import power as render_power
@@ -30,13 +38,13 @@ def maintain(where: HostSelection, dry_run: bool, yes: bool, confirm: str, outpu
     from requorum.operations import maintain as operation
 
     operator = cli_confirm.operator(yes, confirm)
-    with hosts.opened(where) as world:
+    with hosts.opened(where) as access:
         if options.for_programs(output):
-            done = operation.maintain(world, operator, dry_run=dry_run)
-            render.data(done, output)
+            report = operation.maintain(access, operator, dry_run=dry_run)
+            render.data(report, output)
         else:
-            done = operation.maintain(
-                world, operator, dry_run=dry_run, show=render_power.dbs, tell=render_power.measured
+            report = operation.maintain(
+                access, operator, dry_run=dry_run, show=render_power.dbs, tell=render_power.measured
             )
-            render_power.maintained(done)
-    return errors.DONE_WITH_WARNINGS if done.warnings or done.alarms_left else errors.DONE
+            render_power.maintained(report)
+    return errors.DONE_WITH_WARNINGS if report.warnings or report.alarms_left else errors.DONE

@@ -1,4 +1,4 @@
-"""``requorum member replace``: a new member in the place of a broken one, while quorum holds."""
+"""``requorum member replace``: replace a broken member of a cluster that has quorum."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ if TYPE_CHECKING:
 
 @click.group()
 def member() -> None:
-    """Work on one member of a running cluster."""
+    """Manage a member of a running cluster."""
 
 
 @member.command("replace")
@@ -28,10 +28,10 @@ def member() -> None:
     default="",
     metavar="HOST",
     shell_complete=completion.hosts,
-    help="Let another etcd host of the inventory take its place.",
+    help="Create the new member on this etcd host from the inventory instead of on the old member's host.",
 )
 @options.powered_off
-@click.option("--dry-run", is_flag=True, help="Print every command and change nothing.")
+@click.option("--dry-run", is_flag=True, help="Print the plan with all its commands without changing anything.")
 @cli_confirm.options
 @options.output("name")
 def replace_member(
@@ -44,10 +44,18 @@ def replace_member(
     confirm: str,
     output: str,
 ) -> int:
-    """Replace the member NAME: save a snapshot, remove it, add it again as an empty learner, promote it, compare.
+    """Replace a broken member while the other members have quorum.
 
-    NAME is the member's name, its host or its ID. Works only while the others have quorum. Nothing is restored: the new member
-    gets its data from the leader.
+    NAME is the member's name, host or hexadecimal ID. The command saves a snapshot, fences and removes the member, and
+    sets its data aside. It then adds an empty learner, waits for it to catch up from the leader, promotes it, and
+    compares its data with the other members'. The replacement cannot be rolled back once the new member is a voter.
+
+    A member that is still serving can be replaced in only two cases: its WAL is too damaged for a restart, or a CORRUPT
+    alarm is active and its hash differs from the majority's. A replacement is refused if it would lose quorum, if the
+    cluster has another learner, or if the member's disk is ahead of the running cluster.
+
+    With static pods, the member is only removed (exit code 3) if its host is powered off or no longer has a control
+    plane. Run `kubeadm join` to add its successor.
     """
     from requorum.cli.render import common as render
     from requorum.cli.render import recovery as render_recovery
@@ -55,12 +63,12 @@ def replace_member(
     from requorum.operations import replace as operation
 
     operator = cli_confirm.operator(yes, confirm, output)
-    with hosts.opened(where, powered_off) as world:
+    with hosts.opened(where, powered_off) as access:
         if not dry_run:
             return render_recovery.recovery(
-                operation.replace(world, name, operator, on=on, powered_off=powered_off), output
+                operation.replace(access, name, operator, on=on, powered_off=powered_off), output
             )
-        planned = operation.plan_replacement(world, name, on=on, powered_off=powered_off)
+        planned = operation.plan_replacement(access, name, on=on, powered_off=powered_off)
     if options.for_programs(output):
         render.data(planned.plan, output, [planned.plan.run])
     else:

@@ -1,4 +1,4 @@
-"""``requorum on-call``: for somebody who has never seen this program."""
+"""``requorum on-call``: a guided recovery for first-time users."""
 
 from __future__ import annotations
 
@@ -17,17 +17,17 @@ if TYPE_CHECKING:
 @click.command("on-call")
 @options.where
 def on_call(where: HostSelection) -> int:
-    """Walk through survey, decision, recovery and proof, one question at a time.
+    """Walk through a recovery, one question at a time. Requires a terminal.
 
-    Each answer shows the command that does the same. Nothing is changed before you say so, and Enter alone is always the careful
-    answer.
+    The wizard surveys the disks, helps you choose an action, runs it, and checks the result. It shows each command
+    before running it. Nothing is changed until you confirm, and pressing Enter always selects the safe default.
     """
     from requorum.cli import wizard
 
     if not sys.stdin.isatty():
         raise Refused(
-            "stdin is not a terminal, so nobody can be asked",
+            "on-call is interactive, but stdin is not a terminal",
             code="no-terminal",
-            hint="requorum survey says what to type",
+            hint="run `requorum survey` to see the recommended command",
         )
     return wizard.walk(where)

@@ -1,4 +1,4 @@
-"""``requorum plan``: everything is read in full, and what would be done is printed as a runbook."""
+"""``requorum plan``: print the steps of a recovery as a runbook."""
 
 from __future__ import annotations
 
@@ -21,7 +21,9 @@ if TYPE_CHECKING:
 @options.without
 @options.seen_revision
 @click.option(
-    "--save", type=click.Path(path_type=Path, dir_okay=False), help="Write the plan to a file for recover --plan."
+    "--save",
+    type=click.Path(path_type=Path, dir_okay=False),
+    help="Also save the plan to this file, for `requorum recover --plan FILE`. The file must not exist yet.",
 )
 @options.output()
 def plan(
@@ -34,7 +36,11 @@ def plan(
     save: Path | None,
     output: str,
 ) -> None:
-    """Read everything in full, decide, and print the exact steps; changes nothing."""
+    """Print every step of a recovery, with its exact commands. Changes nothing on the hosts.
+
+    The command reads every db and WAL in full and chooses how to recover, as `requorum recover` does. It exits with 4
+    if any member responds and has a leader.
+    """
     from requorum.cli import next_command
     from requorum.cli.render import common as render
     from requorum.cli.render import recovery as render_recovery
@@ -43,10 +49,10 @@ def plan(
     from requorum.operations import plan as operation
 
     if save is not None:
-        operation.gate_new(save)  # before minutes of reading
-    with hosts.opened(where, powered_off) as world:
+        operation.gate_new(save)  # fail early, because the survey can take minutes
+    with hosts.opened(where, powered_off) as access:
         planned = operation.plan_recovery(
-            world,
+            access,
             snapshots=snapshots,
             source=source,
             powered_off=powered_off,
@@ -60,10 +66,10 @@ def plan(
         render.data(planned.plan, output)
     else:
         render_recovery.planned(planned, wide=output == "wide", commands=True)
-        words = ["--plan", str(save)]
+        args = ["--plan", str(save)]
         if save is None:
-            words = options.again(where, powered_off)
-            words += options.sources_again(
+            args = options.again(where, powered_off)
+            args += options.sources_again(
                 snapshots=snapshots, source=source, without=without, seen_revision=seen_revision
             )
-        console.say("", f"to do all this: {next_command.typed('recover', *words)}")
+        console.say("", f"run `{next_command.typed('recover', *args)}` to perform this recovery")

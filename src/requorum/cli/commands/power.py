@@ -1,4 +1,4 @@
-"""``requorum shutdown`` and ``requorum startup``: the off switch, and the way back."""
+"""``requorum shutdown`` and ``requorum startup``: stop a cluster in order, and start it again."""
 
 from __future__ import annotations
 
@@ -25,24 +25,70 @@ if TYPE_CHECKING:
 _kubeconfig = click.option(
     "--kubeconfig",
     type=click.Path(exists=True, dir_okay=False, resolve_path=True),
-    help="For the kubectl on this machine (default: a host's kubectl and admin.conf).",
+    help="Use kubectl on this machine with this kubeconfig (default: a host's kubectl and admin.conf, then your own).",
 )
-_take_over = click.option("--take-over", is_flag=True, help="Take the lock of a holder that is certainly gone.")
+_take_over = click.option(
+    "--take-over",
+    is_flag=True,
+    help="Take over the lock of another shutdown or startup. Use this only if you are sure that its process has "
+    "exited.",
+)
 
 
 @click.command()
 @options.where
 @options.powered_off
-@click.option("--back-by", type=click.DateTime(["%Y-%m-%d"]), metavar="DATE", help="Certificates must last until then.")
-@click.option("--drain", is_flag=True, help="Evict the pods first; their emptyDir volumes are deleted.")
-@options.duration("--drain-timeout", "2m", "How long the drain may take (default: 2m).")
+@click.option(
+    "--back-by",
+    type=click.DateTime(["%Y-%m-%d"]),
+    metavar="DATE",
+    help="The last day on which the cluster may be off, as YYYY-MM-DD. The shutdown is refused if an etcd, control "
+    "plane or kubelet certificate expires before the end of that day. Worker certificates are not checked "
+    "with --within.",
+)
+@click.option(
+    "--drain",
+    is_flag=True,
+    help="Evict pods before stopping the cluster, which deletes their emptyDir volumes. Disruption budgets are "
+    "respected, and pods without a controller are not evicted.",
+)
+@options.duration("--drain-timeout", "2m", "The time limit for evicting pods with --drain (default: 2m).")
 @_kubeconfig
-@click.option("--hold", is_flag=True, help="Keep everything fenced until `requorum startup`, over reboots too.")
-@click.option("--poweroff", is_flag=True, help="Then switch the machines off: workers, control plane, etcd.")
-@click.option("--suspend", is_flag=True, help="Prepare for hibernation, or for pausing the virtual machines.")
-@options.duration("--within", None, "For a UPS: be done in this time. Implies --force; needs --yes.")
-@click.option("--force", is_flag=True, help="Go on although checks fail; what is not certain then is listed.")
-@click.option("--dry-run", is_flag=True, help="Only check, and print the plan with its commands.")
+@click.option(
+    "--hold",
+    is_flag=True,
+    help="Fence etcd, the control plane and its kubelets, so that they stay stopped across reboots until you run "
+    "`requorum startup`. Required if a supervisor restarts an etcd that runs as a plain process.",
+)
+@click.option(
+    "--poweroff",
+    is_flag=True,
+    help="Power off the hosts afterward: workers, then control plane hosts, then etcd hosts. If this machine is "
+    "one of them, it powers off last.",
+)
+@click.option(
+    "--suspend",
+    is_flag=True,
+    help="Prepare the hosts for hibernation or a VM pause: stop the cluster without cordoning its nodes.",
+)
+@options.duration(
+    "--within",
+    None,
+    "The time limit for the shutdown, for example on UPS power (90s, 5m). Steps are skipped to meet it, but the "
+    "command overruns rather than leave etcd running. Implies --force, requires --yes, and ignores SIGHUP and "
+    "SIGTERM.",
+)
+@click.option(
+    "--force",
+    is_flag=True,
+    help="Treat failed checks as warnings. If a step fails, stop the services on each host anyway.",
+)
+@click.option(
+    "--dry-run",
+    is_flag=True,
+    help="Run the checks and print the plan with its commands without changing anything. With -o name, print only "
+    "the cluster name.",
+)
 @_take_over
 @cli_confirm.options
 @options.output("name")
@@ -64,9 +110,13 @@ def shutdown(
     confirm: str,
     output: str,
 ) -> int:
-    """Stop Kubernetes and etcd in their order, read every disk, and leave a power-off certificate.
+    """Stop Kubernetes and etcd in a safe order, and record the state of the disks.
 
-    Exits with 0 if all was done, 3 if etcd is stopped on the hosts that answer but there are warnings, 7 if it may still run.
+    After etcd stops, the command reads every db and WAL and writes a shutdown record. `requorum startup` later checks
+    the disks against that record. If the cluster is already shut down, the command only applies --poweroff.
+
+    Exits with 0 on success, 3 if etcd is stopped on all reachable hosts but there are warnings, and 7 if etcd may still
+    be running.
     """
     from requorum.cli.render import common as render
     from requorum.cli.render import power as render_power
@@ -76,12 +126,18 @@ def shutdown(
 
     day, limit = back_by.date() if back_by else None, math.inf if within is None else within
     if suspend and poweroff:
-        raise UsageError("--suspend leaves the machines on, --poweroff switches them off", hint="name one of the two")
+        raise UsageError(
+            "--suspend cannot be combined with --poweroff",
+            hint="use --suspend to leave the hosts on, or --poweroff to power them off",
+        )
     if within is not None and (where.wait or not (yes or dry_run)):
-        raise UsageError("--within neither asks nor waits", hint="add --yes --confirm NAME, and leave --wait out")
+        raise UsageError(
+            "--within requires --yes and cannot be combined with --wait",
+            hint="pass `--yes --confirm NAME`, and omit --wait",
+        )
     if day and day < datetime.datetime.now().astimezone().date():
-        raise UsageError(f"--back-by {day} is in the past", hint="name the last day on which the cluster may be off")
-    wanted = Power(
+        raise UsageError(f"--back-by {day} is in the past", hint="specify the last day on which the cluster may be off")
+    settings = Power(
         drain=max(drain_timeout, 1.0) * drain,
         hold=hold,
         poweroff=poweroff,
@@ -92,14 +148,14 @@ def shutdown(
     if not dry_run:
         operator = cli_confirm.operator(yes, confirm, output)
         code = errors.DONE
-        if within is not None:  # the operator's own login may be the first thing that the outage takes
+        if within is not None:  # the outage may drop the operator's login first
             signal.signal(signal.SIGHUP, signal.SIG_IGN)
-            signal.signal(signal.SIGTERM, lambda *_: None)  # not ignored: its programs would inherit that
+            signal.signal(signal.SIGTERM, lambda *_: None)  # child processes would inherit SIG_IGN
         try:
-            done = operation.shut_down(
-                where, operator, wanted, back_by=day, powered_off=powered_off, within=limit, take_over=take_over
+            reports = operation.shut_down(
+                where, operator, settings, back_by=day, powered_off=powered_off, within=limit, take_over=take_over
             )
-            code = render_power.shutdown(done, output, options.again(where))
+            code = render_power.shutdown(reports, output, options.again(where))
         except errors.RequorumError as err:
             code = err.exit_code
             raise
@@ -107,25 +163,39 @@ def shutdown(
             if code and within is not None:
                 _leave_soon(code)
         return code
-    with hosts.opened_each(where, powered_off) as worlds:
-        every = operation.plan_shutdown(
-            where, worlds, wanted, back_by=day, powered_off=powered_off, within=limit, take_over=take_over
+    with hosts.opened_each(where, powered_off) as clusters:
+        plans = operation.plan_shutdown(
+            where, clusters, settings, back_by=day, powered_off=powered_off, within=limit, take_over=take_over
         )
-    for _, planned in every:
+    for _, planned in plans:
         if options.for_programs(output):
             render.data(planned.plan, output, [planned.plan.cluster])
         else:
             render_power.plan(planned.plan, commands=True)
-    return errors.DONE_WITH_WARNINGS if any(planned.plan.warnings for _, planned in every) else errors.DONE
+    return errors.DONE_WITH_WARNINGS if any(planned.plan.warnings for _, planned in plans) else errors.DONE
 
 
 @click.command()
 @options.where
 @options.powered_off
-@click.option("--wake", default="", metavar="COMMAND", help="Switches a host on; {host} and {address} are filled in.")
-@options.duration("--ready-timeout", "3m", "How long to wait for the nodes, and then for their pods (default: 3m).")
+@click.option(
+    "--wake",
+    default="",
+    metavar="COMMAND",
+    help="Run this command on this machine to power on each host that does not respond. It runs without a shell "
+    "and before any confirmation, with {host} and {address} substituted. Changes the default of --wait to 10m.",
+)
+@options.duration(
+    "--ready-timeout",
+    "3m",
+    "How long to wait for the nodes to become ready, and then again for their pods (default: 3m).",
+)
 @_kubeconfig
-@click.option("--force", is_flag=True, help="Pass over wrong clocks and the certificate; never over the verdict.")
+@click.option(
+    "--force",
+    is_flag=True,
+    help="Ignore wrong clocks and the shutdown record. The verdict must still be 'start as is'.",
+)
 @_take_over
 @cli_confirm.options
 @options.output("name")
@@ -141,35 +211,40 @@ def startup(
     confirm: str,
     output: str,
 ) -> int:
-    """Judge clocks, certificates, addresses and disks; then start etcd, prove it, bring Kubernetes back, and uncordon.
+    """Check the hosts and disks, then start etcd and Kubernetes.
 
-    It leads on from an interrupted shutdown, too. After a plain power cut it offers a start as is, if the disks allow that.
+    The command checks clocks, TLS certificates, addresses and disks. It then starts and verifies etcd, starts
+    Kubernetes, and uncordons the nodes that the shutdown cordoned. If the cluster is already running, it is only
+    verified and uncordoned.
+
+    You can also use this command after an interrupted shutdown. After a power failure, it offers to start the members
+    as is if their disks allow it. It never rebuilds the cluster.
     """
     from requorum.operations import hosts
 
     with contextlib.ExitStack() as stack:
-        worlds = [] if wake or where.wait else stack.enter_context(hosts.opened_each(where, powered_off))
-        for world in worlds[:1]:
-            world.connections.begin(but=powered_off)  # logging in takes about as long as loading the rest
+        clusters = [] if wake or where.wait else stack.enter_context(hosts.opened_each(where, powered_off))
+        for access in clusters[:1]:
+            access.connections.begin(but=powered_off)  # connect while the remaining modules load
         from requorum.cli.render import power as render_power
         from requorum.operations import startup as operation
         from requorum.procedures.model import Power
 
-        wanted = Power(force=force, kubeconfig=kubeconfig or "", ready_seconds=ready_timeout)
+        settings = Power(force=force, kubeconfig=kubeconfig or "", ready_seconds=ready_timeout)
         operator = cli_confirm.operator(yes, confirm, output)
         try:
-            done = operation.start_up(
-                where, operator, wanted, wake=wake, powered_off=powered_off, take_over=take_over, opened=worlds
+            reports = operation.start_up(
+                where, operator, settings, wake=wake, powered_off=powered_off, take_over=take_over, opened=clusters
             )
-            return max([render_power.startup(one, output) for one in done])
+            return max([render_power.startup(report, output) for report in reports])
         except operation.NotStarted as err:
-            again = options.again(replace(where, cluster=err.called), powered_off)
-            render_power.not_started(err.judged, output, again)
+            host_args = options.again(replace(where, cluster=err.called), powered_off)
+            render_power.not_started(err.judged, output, host_args)
             raise
 
 
 def _leave_soon(code: int) -> None:
-    """At its exit Python waits for every thread, also for one that was given up on a host that hangs."""
+    """Force the process to exit in 3 seconds. Python would otherwise wait for threads blocked on a hung host."""
     sys.stdout.flush()
     timer = threading.Timer(3, os._exit, [code])
     timer.daemon = True

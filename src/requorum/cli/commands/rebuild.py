@@ -1,4 +1,4 @@
-"""``requorum rebuild``: copied data dirs in, a proper snapshot out."""
+"""``requorum rebuild``: build a snapshot from copied data dirs."""
 
 from __future__ import annotations
 
@@ -16,15 +16,32 @@ if TYPE_CHECKING:
 
 @click.command()
 @click.argument("dirs", nargs=-1, required=True, type=click.Path(path_type=Path))
-@click.option("-o", "--output", "target", required=True, type=click.Path(path_type=Path), help="The snapshot to write.")
 @click.option(
-    "--wal-dir", "wal_dirs", multiple=True, type=click.Path(path_type=Path), help="The WAL dir of the n-th DIR."
+    "-o",
+    "--output",
+    "target",
+    required=True,
+    type=click.Path(path_type=Path),
+    help="Write the snapshot to this file, which must not exist yet.",
+)
+@click.option(
+    "--wal-dir",
+    "wal_dirs",
+    multiple=True,
+    type=click.Path(path_type=Path),
+    help="The separate WAL directory of a data dir. Repeat the option in the same order as DIRS.",
 )
 @options.source
 @options.snapshots
 @options.seen_revision
 @options.etcd_dir
-@click.option("--format", "how", type=click.Choice(["table", "json", "yaml"]), default="table", help="Output format.")
+@click.option(
+    "--format",
+    "how",
+    type=click.Choice(["table", "json", "yaml"]),
+    default="table",
+    help="The format of the report (default: table).",
+)
 def rebuild(
     dirs: tuple[Path, ...],
     target: Path,
@@ -35,10 +52,13 @@ def rebuild(
     etcd_dir: Path | None,
     how: str,
 ) -> int:
-    """Build the best snapshot that copied data dirs hold: the db, with the log replayed onto it by a real etcd.
+    """Build the most complete snapshot possible from copies of the members' data dirs.
 
-    The dirs are only read. `etcdutl snapshot restore` takes the result, hash check included. Exits with 3 if more may be lost
-    than is stated, or if the source that you name is not the best.
+    A temporary etcd replays the WAL onto a copy of the db; DIRS are not modified. Restore the result with `etcdutl
+    snapshot restore`, adding any flags that the report shows. The snapshot passes etcdutl's hash check.
+
+    Exits with 3 if more writes may be lost than the report states, or if the source you chose is not the best one.
+    Exits with 4 and writes nothing if the automatically chosen source lacks records that another trusted db contains.
     """
     from requorum.cli.render import common as render
     from requorum.operations import rebuild as operation
@@ -59,30 +79,37 @@ def rebuild(
     return errors.DONE_WITH_WARNINGS if rebuilt.report.warnings else errors.DONE
 
 
-def _print(done: Rebuilt) -> None:
-    """What was seen, what was built of it, and what is not in it."""
+def _print(rebuilt: Rebuilt) -> None:
+    """Print the survey, the details of the new snapshot, and its data loss."""
     from requorum.cli.render import common as render
     from requorum.cli.terminal import console
     from requorum.procedures import authentication
     from requorum.verdict.explain.rolled_back import full_loss_text
 
-    verdict = done.judged.verdict
-    chosen = verdict.kind == "undecided" or done.report.source != verdict.source
-    render.survey_and_verdict(done.judged.survey, verdict, named=done.report.source if chosen else None)
-    out, source, built = console.console(), done.report.source, done.report.snapshot
-    out.print(
+    verdict = rebuilt.judged.verdict
+    chosen = verdict.kind == "undecided" or rebuilt.report.source != verdict.source
+    render.survey_and_verdict(rebuilt.judged.survey, verdict, named=rebuilt.report.source if chosen else None)
+    screen, source, snapshot = console.console(), rebuilt.report.source, rebuilt.report.snapshot
+    screen.print(
         "",
-        f"{built.path}: {render.size(built.size)}, revision {built.revision}, hash {built.hash}, sha256 {built.sha256}",
-        f"from {source.id}: {full_loss_text(done.judged.survey, source)}",
+        f"{snapshot.path}: {render.size(snapshot.size)}, revision {snapshot.revision}, "
+        f"hash {snapshot.hash}, sha256 {snapshot.sha256}",
+        f"built from {source.id}: {full_loss_text(rebuilt.judged.survey, source)}",
         sep="\n",
         soft_wrap=True,
     )
-    if done.report.audit.agree:
-        names = ", ".join(done.report.audit.agree)
-        out.print(f"it holds every record of the dbs of {names}, up to the lower revision of the two")
+    if rebuilt.report.audit.agree:
+        names = ", ".join(rebuilt.report.audit.agree)
+        screen.print(
+            f"the snapshot contains every record in the dbs of {names}; each db was compared up to its own revision "
+            "or the snapshot's, whichever is lower"
+        )
     if source.bump:
-        out.print(f"restore it with --bump-revision {source.bump} --mark-compacted: its revision line is or may be cut")
-    if authentication.user_store(done.judged.survey, source).enabled:
-        out.print(f"note: {authentication.RESTART_CLIENTS.text}", soft_wrap=True)
-    for warning in done.report.warnings:
-        out.print(f"warning: {warning}", soft_wrap=True)
+        screen.print(
+            f"restore the snapshot with `--bump-revision {source.bump} --mark-compacted`, because clients may have "
+            "seen revisions that it lacks"
+        )
+    if authentication.user_store(rebuilt.judged.survey, source).enabled:
+        screen.print(f"note: {authentication.RESTART_CLIENTS.text}", soft_wrap=True)
+    for warning in rebuilt.report.warnings:
+        screen.print(f"warning: {warning}", soft_wrap=True)

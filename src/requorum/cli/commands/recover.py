@@ -1,4 +1,4 @@
-"""``requorum recover`` and ``requorum resume``: carry a plan out, or go on with one that was begun."""
+"""``requorum recover`` and ``requorum resume``: start a recovery, or continue an interrupted run."""
 
 from __future__ import annotations
 
@@ -19,7 +19,13 @@ if TYPE_CHECKING:
 @click.command()
 @options.where
 @options.snapshots
-@click.option("--plan", "plan_path", type=click.Path(path_type=Path), help="Carry out this saved plan.")
+@click.option(
+    "--plan",
+    "plan_path",
+    type=click.Path(path_type=Path),
+    help="Execute a plan saved with `requorum plan --save FILE`. Refused if the disks have changed since then. "
+    "Cannot be combined with --snapshot, --source, --powered-off, --without or --seen-revision.",
+)
 @options.source
 @options.powered_off
 @options.without
@@ -40,22 +46,34 @@ def recover(
     confirm: str,
     output: str,
 ) -> int:
-    """Survey, decide, plan, and carry the plan out. No data is moved until everything is checked and you agree.
+    """Recover a cluster that is down, by starting its members as is or by rebuilding it.
 
-    It asks twice. First whether to stop etcd and everything that writes to it. Then it builds and proves the source, and restores
-    it on every host beside the old data. Only when you type the cluster's name are old and new data swapped. `requorum plan`
-    prints all steps.
+    The command surveys the disks, makes a plan, and asks for confirmation twice. After the first confirmation, it
+    fences etcd, kubelet and the control plane, and surveys the disks again. For a rebuild, it also builds and verifies
+    the new data, and stages it next to the old data on every member's host.
+
+    No member's data is changed until you give the second confirmation by typing the cluster name. If you decline it,
+    the hosts stay fenced until you resume or roll back the run. With --yes, the run stops at this point with exit code
+    4 if the re-survey predicts a worse result than the plan did. The old data is kept until you run `requorum cleanup`.
+
+    The command exits with 4 if any member responds and has a leader. To recover such a cluster anyway, stop it first
+    with `requorum fence`. Run `requorum plan` to preview every step.
     """
     from requorum.operations import hosts
 
     if plan_path is not None and (snapshots or source or powered_off or without or seen_revision):
-        raise UsageError("--plan already says what to recover from, who takes part, and what was served")
+        raise UsageError(
+            "--plan cannot be combined with --snapshot, --source, --powered-off, --without or --seen-revision"
+        )
     if where.cluster == hosts.ALL and (snapshots or source or seen_revision):
-        raise UsageError("--cluster all takes no source, no snapshot and no revision: each is one cluster's")
+        raise UsageError(
+            "--cluster all cannot be combined with --source, --snapshot or --seen-revision, which apply to a "
+            "single cluster"
+        )
     with contextlib.ExitStack() as stack:
-        worlds = [] if plan_path else stack.enter_context(hosts.opened_each(where, powered_off))
-        for world in worlds[:1]:
-            world.connections.begin(but=powered_off)  # logging in takes about as long as loading the rest
+        clusters = [] if plan_path else stack.enter_context(hosts.opened_each(where, powered_off))
+        for access in clusters[:1]:
+            access.connections.begin(but=powered_off)  # connect while the remaining modules load
         from requorum.cli.render import recovery as render_run
         from requorum.cli.terminal import console as terminal_console
         from requorum.operations import multi_cluster, plan, replace
@@ -65,13 +83,13 @@ def recover(
         if plan_path is not None:
             return render_run.recovery(operation.recover_saved(plan.load(plan_path), where, operator), output)
         if where.cluster == hosts.ALL:
-            done = multi_cluster.recover_all(
-                worlds, operator, powered_off=powered_off, without=without, tell=where.tell
+            reports = multi_cluster.recover_all(
+                clusters, operator, powered_off=powered_off, without=without, tell=where.tell
             )
-            return max([render_run.recovery(recovery, output) for recovery in done])
-        (world,) = worlds
+            return max([render_run.recovery(recovery, output) for recovery in reports])
+        (access,) = clusters
         recovery = operation.recover(
-            world,
+            access,
             operator,
             snapshots=snapshots,
             source=source,
@@ -80,9 +98,11 @@ def recover(
             seen_revision=seen_revision,
         )
         code = render_run.recovery(recovery, output)
-        for left in recovery.left_fenced if not yes else ():
-            if click.confirm("\n" + terminal_console.printable(f"Replace {left.member} now ({left.why})?"), err=True):
-                code = render_run.recovery(replace.replace(world, left.member, operator), output) or code
+        for fenced in recovery.left_fenced if not yes else ():
+            if click.confirm(
+                "\n" + terminal_console.printable(f"Replace {fenced.member} now ({fenced.why})?"), err=True
+            ):
+                code = render_run.recovery(replace.replace(access, fenced.member, operator), output) or code
     return code
 
 
@@ -90,8 +110,12 @@ def recover(
 @options.run
 @options.where
 @options.without
-@click.option("--take-over", is_flag=True, help="Take the lock of a holder that is certainly gone.")
-@click.option("--runbook", is_flag=True, help="Only print what is left, as commands to type by hand.")
+@click.option(
+    "--take-over",
+    is_flag=True,
+    help="Take over the run's lock. Use this only if you are sure that the process holding it has exited.",
+)
+@click.option("--runbook", is_flag=True, help="Print the remaining steps as shell commands instead of running them.")
 @cli_confirm.options
 @options.output("name")
 def resume(
@@ -104,7 +128,11 @@ def resume(
     confirm: str,
     output: str,
 ) -> int:
-    """Continue an interrupted run from its journal: the one on this machine or, with -i, the one on its hosts."""
+    """Continue the interrupted run RUN from its journal.
+
+    To continue a run that was started on another machine, pass -i or --hosts. The plan and journal are then read from
+    the hosts, provided that a majority of them have the same plan.
+    """
     from requorum.cli.render import power as render_power
     from requorum.cli.render import recovery as render_recovery
     from requorum.cli.terminal import console
@@ -117,8 +145,8 @@ def resume(
         return 0
     operator = cli_confirm.operator(yes, confirm, output)
     if run.endswith(SHUTDOWN):
-        done = shutdown.resume(run, where, operator, take_over=take_over, without=without)
-        return render_power.shutdown([done], output, options.again(where))
+        report = shutdown.resume(run, where, operator, take_over=take_over, without=without)
+        return render_power.shutdown([report], output, options.again(where))
     if run.endswith(STARTUP):
         return render_power.startup(
             startup.switch_on_after(run, where, operator, take_over=take_over, without=without), output

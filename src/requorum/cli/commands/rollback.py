@@ -1,4 +1,4 @@
-"""``requorum rollback``: put everything back as it was before a run."""
+"""``requorum rollback``: restore the data and configuration from before a run."""
 
 from __future__ import annotations
 
@@ -20,10 +20,31 @@ if TYPE_CHECKING:
 @options.where
 @options.without
 @cli_confirm.options
-@click.option("--discard-writes", type=int, default=0, metavar="N", help="Writes accepted since that may be set aside.")
-@click.option("--take-over", is_flag=True, help="Take the lock of a holder that is certainly gone.")
-@click.option("--dry-run", is_flag=True, help="Only show what would be stopped, moved and restored, or why not.")
-@click.option("--undo", is_flag=True, help="Recover from the newer data that this run's rollback set aside.")
+@click.option(
+    "--discard-writes",
+    type=int,
+    default=0,
+    metavar="N",
+    help="With --yes, allow the rollback to set aside up to N writes accepted since the recovery (default: 0). If "
+    "there are more, the command exits with 4.",
+)
+@click.option(
+    "--take-over",
+    is_flag=True,
+    help="Take over the run's lock. Use this only if you are sure that the process holding it has exited.",
+)
+@click.option(
+    "--dry-run",
+    is_flag=True,
+    help="Show what would be stopped, moved and restored, and how many writes would be set aside, without changing "
+    "anything. If the rollback would be refused, show why. Not available for a shutdown.",
+)
+@click.option(
+    "--undo",
+    is_flag=True,
+    help="Undo this run's rollback by recovering from the newer data that it set aside. If the cluster is serving, "
+    "run `requorum fence` first. Writes accepted after the rollback are set aside, not merged.",
+)
 @options.powered_off
 @options.output()
 def rollback(
@@ -39,18 +60,25 @@ def rollback(
     powered_off: tuple[str, ...],
     output: str,
 ) -> int:
-    """Stop what the run started, set its data aside too, and put the old data and configuration back.
+    """Restore the data and configuration from before RUN.
 
-    Each host is rolled back by itself. One that is down or cannot be written to is skipped and listed; rerun the command later.
-    A shutdown is rolled back by starting everything again.
+    The command stops the services that the run started, and sets the current data aside, including any writes accepted
+    since the run. It then restores the old data and configuration, and starts the services that were running before.
+    Rolling back a shutdown starts the cluster again.
+
+    Each host is rolled back independently. A host that is unreachable or not writable is skipped and listed (exit code
+    3). Rerun the command to finish those hosts, or to continue an interrupted rollback.
+
+    Runs must be rolled back newest first. A member replacement cannot be rolled back once the new member is a voter.
+    The --powered-off option applies only with --undo.
     """
     if undo and (dry_run or without or discard_writes or take_over):
         raise errors.UsageError(
             "--undo cannot be combined with --dry-run, --without, --discard-writes or --take-over",
-            hint="name a host that is certainly off with --powered-off",
+            hint="if you are sure that a host is off, pass `--powered-off HOST`",
         )
     if powered_off and not undo:
-        raise errors.UsageError("--powered-off is only for --undo", hint="skip a host with --without")
+        raise errors.UsageError("--powered-off requires --undo", hint="use `--without HOST` to skip a host")
     from requorum.cli.render import common as render
     from requorum.cli.render import power as render_power
     from requorum.cli.render import recovery as render_recovery
@@ -60,10 +88,10 @@ def rollback(
     from requorum.operations import startup
     from requorum.operations.undo import undo_rollback
 
-    operator, again = cli_confirm.operator(yes, confirm, output), options.again(where)
+    operator, host_args = cli_confirm.operator(yes, confirm, output), options.again(where)
     if undo:
         return render_recovery.recovery(
-            undo_rollback(run, where, operator, powered_off=powered_off, again=again), output
+            undo_rollback(run, where, operator, powered_off=powered_off, again=host_args), output
         )
     if dry_run:
         limit = discard_writes if yes else None
@@ -79,15 +107,15 @@ def rollback(
         return render_power.startup(
             startup.switch_on_after(run, where, operator, take_over=take_over, without=without), output
         )
-    done = operation.roll_back(
+    report = operation.roll_back(
         run, where, operator, discard_writes=discard_writes, take_over=take_over, without=without
     )
-    if done.bring_back and again:
-        done = replace(done, bring_back=f"{done.bring_back} {shellwords.join(again)}")
-    if done.go_on and again:
-        done = replace(done, go_on=f"{done.go_on} {shellwords.join(again)}")
+    if report.bring_back and host_args:
+        report = replace(report, bring_back=f"{report.bring_back} {shellwords.join(host_args)}")
+    if report.go_on and host_args:
+        report = replace(report, go_on=f"{report.go_on} {shellwords.join(host_args)}")
     if options.for_programs(output):
-        render.data(done, output)
+        render.data(report, output)
     else:
-        render_rollback.done(done, again)
-    return errors.DONE_WITH_WARNINGS if done.left else errors.DONE
+        render_rollback.done(report, host_args)
+    return errors.DONE_WITH_WARNINGS if report.left else errors.DONE

@@ -1,4 +1,4 @@
-"""``requorum runs`` and ``requorum cleanup``: what was done on this machine, and the end of what was kept of it."""
+"""``requorum runs`` and ``requorum cleanup``: list runs, and delete the data that they kept."""
 
 from __future__ import annotations
 
@@ -21,40 +21,59 @@ if TYPE_CHECKING:
 @options.where
 @options.output("name")
 def runs(run: str, where: HostSelection, output: str) -> None:
-    """List every run of this machine, oldest first, or show the whole record of one; with an inventory, also those on the hosts.
+    """List the runs recorded on this machine, oldest first.
 
-    A record stays for good: `requorum cleanup RUN` only frees the disks.
+    With RUN or -o wide, the command shows the full record: operators, times, verdict, predicted loss, outcome and plan
+    checksum. With an inventory, it also lists the runs recorded on the hosts.
+
+    The records on this machine are permanent; `requorum cleanup` does not delete them.
     """
     from requorum.cli.render import common as render
     from requorum.cli.render import runs as render_runs
     from requorum.operations import runs as operation
 
-    known = operation.known(where)
+    report = operation.known(where)
     if run:
-        known = replace(
-            known,
-            runs=tuple(row for row in known.runs if row.run == run),
-            on_hosts=tuple(row for row in known.on_hosts if row.run == run),
+        report = replace(
+            report,
+            runs=tuple(row for row in report.runs if row.run == run),
+            on_hosts=tuple(row for row in report.on_hosts if row.run == run),
         )
-        if not known.runs and not known.on_hosts:
-            raise UsageError(f"there is no record of a run {run} here", hint="requorum runs lists them")
+        if not report.runs and not report.on_hosts:
+            raise UsageError(f"no record of run {run} was found", hint="run `requorum runs` to list the known runs")
     if options.for_programs(output):
-        names = [*(row.run for row in known.runs), *(row.run for row in known.on_hosts)]
-        render.data(known, output, [*dict.fromkeys(names)])
+        names = [*(row.run for row in report.runs), *(row.run for row in report.on_hosts)]
+        render.data(report, output, [*dict.fromkeys(names)])
         return
-    if known.on_hosts and not where.hosts and not (where.inventory_path and where.typed):
-        where = replace(where, inventory_path=where.inventory().path, typed=True)  # the printed commands name it
-    render_runs.runs(known, whole=bool(run) or output == "wide", again=options.again(where))
+    if report.on_hosts and not where.hosts and not (where.inventory_path and where.typed):
+        where = replace(where, inventory_path=where.inventory().path, typed=True)  # for the suggested commands
+    render_runs.runs(report, whole=bool(run) or output == "wide", again=options.again(where))
 
 
 @click.command()
 @click.argument("run", default="", shell_complete=completion.runs)
 @options.where
 @options.without
-@click.option("--all", "every", is_flag=True, help="Clean up every run of the cluster, on its hosts or this machine.")
-@options.age("--older-than", "Like --all, for runs this old (12h, 30d, 2w).")
-@click.option("--delete-newer-data", is_flag=True, help="Also delete data that the cluster lacks, or may lack.")
-@click.option("--take-over", is_flag=True, help="Remove a superseded run's lock whose holder is certainly gone.")
+@click.option(
+    "--all",
+    "every",
+    is_flag=True,
+    help="Clean up every run of the cluster that is recorded on its hosts or on this machine.",
+)
+@options.age(
+    "--older-than", "Clean up every run of the cluster that has been inactive for at least this long (12h, 30d, 2w)."
+)
+@click.option(
+    "--delete-newer-data",
+    is_flag=True,
+    help="Delete a run's data even if it contains, or may contain, writes that the cluster lacks.",
+)
+@click.option(
+    "--take-over",
+    is_flag=True,
+    help="Remove the lock of an unfinished run that a later run has superseded. Use this only if you are sure that "
+    "the process holding it has exited.",
+)
 @cli_confirm.options
 @options.output()
 def cleanup(
@@ -69,18 +88,26 @@ def cleanup(
     confirm: str,
     output: str,
 ) -> int:
-    """Delete the old data and snapshots that a finished or rolled back run kept. This cannot be undone.
+    """Delete the data that a finished or rolled-back run kept. This cannot be undone.
 
-    Data that the cluster may lack is named, and stays unless you add --delete-newer-data. Files in the old data dirs that neither
-    etcd nor requorum made are kept, and listed. With --all or --older-than, exits with 3 if a run had to be skipped.
+    The command deletes the run's set-aside data, snapshots, configuration backups and journals from the hosts. The run
+    can no longer be rolled back afterward. Its record stays on this machine. Files that neither etcd nor requorum
+    created are kept and listed.
+
+    Cleanup is refused while a member is locked or still fenced by the run. It is also refused if the data may contain
+    writes that the cluster lacks, unless you pass --delete-newer-data. With --all or --older-than, such runs are
+    skipped and the exit code is 3.
     """
     if bool(run) == (every or older_than is not None):
-        raise UsageError("name either one run, or --all or --older-than", hint="requorum runs lists the runs")
+        raise UsageError(
+            "specify either a single run, or a selection with --all or --older-than",
+            hint="run `requorum runs` to list the known runs",
+        )
     from requorum.cli.render import common as render
     from requorum.cli.render import runs as render_records
     from requorum.operations import cleanup as operation
 
-    operator, again = cli_confirm.operator(yes, confirm), options.again(where)
+    operator, host_args = cli_confirm.operator(yes, confirm), options.again(where)
     if run:
         cleaned = operation.clean_up(
             run, where, operator, without=without, delete_newer_data=delete_newer_data, take_over=take_over
@@ -88,7 +115,7 @@ def cleanup(
         if options.for_programs(output):
             render.data(cleaned, output)
         else:
-            render_records.cleaned(cleaned, again)
+            render_records.cleaned(cleaned, host_args)
         return errors.DONE
     report = operation.clean_up_all(
         where,
@@ -101,5 +128,5 @@ def cleanup(
     if options.for_programs(output):
         render.data(report, output)
     else:
-        render_records.cleanup(report, again)
+        render_records.cleanup(report, host_args)
     return errors.DONE_WITH_WARNINGS if report.skipped else errors.DONE

@@ -1,4 +1,4 @@
-"""``requorum status``: everything that requorum has left on the hosts."""
+"""``requorum status``: list the fences, locks and files that requorum has left on the hosts."""
 
 from __future__ import annotations
 
@@ -19,10 +19,15 @@ if TYPE_CHECKING:
 @options.powered_off
 @options.output("name")
 def status(where: HostSelection, powered_off: tuple[str, ...], output: str) -> int:
-    """List unfinished runs, fences, locks, failed hooks, image pins and kept data, each with the command that clears it.
+    """List everything that requorum has left on the hosts, with the command that clears each item.
 
-    It reads the hosts, so it works from any machine; hooks are known only where they ran. Changes nothing.
-    Exits with 3 if a host could not be read.
+    The list covers unfinished runs, fences, locks, pending or failed hooks, image pins, set-aside data, snapshots and
+    run files. Use -o wide to show each host separately, with paths.
+
+    The command only reads the hosts, and works from any machine. Hooks are listed only on the machine that ran the
+    recovery or startup.
+
+    Exits with 0 regardless of what is listed, 3 if a host could not be read in full, and 5 if no host responds.
     """
     from requorum.cli.render import common as render
     from requorum.cli.render import status as render_status
@@ -31,10 +36,10 @@ def status(where: HostSelection, powered_off: tuple[str, ...], output: str) -> i
 
     incomplete = False
     clusters = hosts.each_cluster(where)
-    for at in clusters:
-        with hosts.opened(at, powered_off) as world:
-            named = at if world.inventory.main or len(clusters) == 1 else replace(at, cluster="")
-            report = operation.status(world, powered_off=powered_off, options=options.again(named))
+    for selection in clusters:
+        with hosts.opened(selection, powered_off) as access:
+            for_hints = selection if access.inventory.main or len(clusters) == 1 else replace(selection, cluster="")
+            report = operation.status(access, powered_off=powered_off, options=options.again(for_hints))
         incomplete = incomplete or bool(report.unreachable)
         if options.for_programs(output):
             render.data(report, output, [*dict.fromkeys(item.run for item in report.items if item.run)])

@@ -1,4 +1,4 @@
-"""What a check found, for people."""
+"""Print the reports of ``requorum check``."""
 
 from collections.abc import Sequence
 
@@ -12,47 +12,51 @@ from requorum.verdict.model import Finding
 
 _COLOURS = {"ok": "green", "warning": "yellow", "critical": "bold red"}
 _RESULTS = {
-    "warning": "nothing is critical, but read the warnings above",
-    "critical": "act on the lines above that begin with danger",
+    "warning": "no critical problems were found; review the warnings above",
+    "critical": "fix the problems marked 'danger' above",
 }
-"""For these states the report's summary is the worst finding, which is printed already."""
+"""The closing line for each state whose summary would only repeat a finding that was already printed."""
 READY = {"ok": "ready", "warning": "ready, with warnings", "critical": "not ready"}
 
 
 def checked(found: Checked, *, wide: bool) -> None:
-    """The members, the findings, and the result in one line."""
-    out, report = console.console(), found.report
+    """Print the member table, the findings and a one-line result."""
+    screen, report = console.console(), found.report
     if found.proof:
         render.rows(found.proof, wide=wide)
-        out.print(f"at revision {report.revision} every member has hash {report.hash}")
+        screen.print(f"at revision {report.revision} every member has hash {report.hash}")
     _findings(report.findings, report.accepted)
     if report.ready_at:
         when = f"{report.ready_at[:10]}, {ago(report.ready_at, found.judged.survey.at)}"
-        out.print(f"check --ready was last done on {when}: {READY[report.ready_state]}")
+        screen.print(f"the last readiness check ran on {when}: {READY[report.ready_state]}")
     else:
-        out.print("check --ready was never done on this machine")
-    out.print(console.styled((report.state, _COLOURS[report.state]), f": {_RESULTS.get(report.state, report.summary)}"))
+        screen.print("recovery readiness has never been checked from this machine; add --ready to check it")
+    screen.print(
+        console.styled((report.state, _COLOURS[report.state]), f": {_RESULTS.get(report.state, report.summary)}")
+    )
 
 
 def ready(report: Ready) -> None:
-    """The answer first, then what passed on each host, then what did not."""
-    out = console.console()
-    out.print(console.styled(f"{report.cluster}: ", (READY[report.state], _COLOURS[report.state])))
+    """Print the readiness result, the checks that passed on each host, and the findings."""
+    screen = console.console()
+    screen.print(console.styled(f"{report.cluster}: ", (READY[report.state], _COLOURS[report.state])))
     if report.seconds:
-        out.item("  time: ", f"about {duration(report.seconds)} for a recovery (an estimate, by the size of the data)")
+        screen.item("  time: ", f"about {duration(report.seconds)} for a recovery (estimated from the data size)")
     for disaster, loss in report.losses.items():
-        out.item("  loss: ", f"{disaster}: {loss}")
-    made = render.table("host", "passed")
+        screen.item("  loss: ", f"{disaster}: {loss}")
+    table = render.table("host", "checks passed")
     for host in report.hosts:
-        made.add_row(host.name, ", ".join(host.passed) or "-")
-    out.print("", made, "")
+        table.add_row(host.name, ", ".join(host.passed) or "-")
+    screen.print("", table, "")
     _findings(report.findings, report.accepted)
-    out.print("a page to print: the same with -o html")
+    screen.print("rerun with `-o html` to get a printable page")
 
 
 def _findings(findings: Sequence[Finding], accepted: Sequence[Accepted]) -> None:
     render.findings(findings, named=True)
     if any(finding.name and finding.level == "warning" for finding in findings):
-        console.console().print("to live with a warning, accept its [name]: requorum help inventory")
-    for one in accepted:
-        console.console().print(f"accepted on {one.date}: {one.name} ({one.reason})")
+        console.console().print(
+            "to silence a warning, accept its [name] in the inventory; see `requorum help inventory`"
+        )
+    for warning in accepted:
+        console.console().print(f"warning {warning.name} was accepted on {warning.date}: {warning.reason}")

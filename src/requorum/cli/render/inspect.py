@@ -1,4 +1,4 @@
-"""What a file of etcd's holds, for people."""
+"""Print the report of ``requorum inspect``."""
 
 from pathlib import Path
 from typing import Any
@@ -10,55 +10,60 @@ from requorum.cli.terminal import console
 from requorum.evidence.model import DbEvidence, ReplayResult, Unknown
 
 SHOWN = 10
-"""So many damaged places are printed one by one; JSON has them all."""
+"""The maximum number of faults or term ranges to print. JSON output includes all of them."""
 
 
 def inspection(answer: dict[str, Any], *, verify: bool) -> None:
-    """The facts, then the damage."""
-    out = console.console()
+    """Print the properties of the inspected file or directory, followed by any damage."""
+    screen = console.console()
     rows = render.table("", "")
     rows.show_header = False
     for name, value in _rows(answer):
         rows.add_row(name, value)
-    out.print(f"{answer['path']}: {_title(answer)}", style="bold")
-    out.print(rows)
+    screen.print(f"{answer['path']}: {_title(answer)}", style="bold")
+    screen.print(rows)
     for fault in answer["damage"][:SHOWN]:
-        where = f" (entry {fault.index})" if fault.index else ""
-        out.print(f"damage: {Path(fault.path).name} at byte {fault.offset}{where}: {fault.detail}", style="yellow")
+        entry = f" (entry {fault.index})" if fault.index else ""
+        screen.print(f"damage: {Path(fault.path).name} at byte {fault.offset}{entry}: {fault.detail}", style="yellow")
     if len(answer["damage"]) > SHOWN:
-        out.print(f"damage: {len(answer['damage']) - SHOWN} more places (-o json lists all)", style="yellow")
+        screen.print(
+            f"damage: {len(answer['damage']) - SHOWN} more locations; use `-o json` to list them all", style="yellow"
+        )
     if not answer["damage"]:
-        whole = verify or "db" not in answer
-        out.print("no damage found" + ("" if whole else " in the pages read; --verify reads all"), style="green")
+        fully_read = verify or "db" not in answer
+        screen.print(
+            "no damage found" + ("" if fully_read else " in the pages that were read; use --verify to read every page"),
+            style="green",
+        )
 
 
-def _title(answer: dict[str, Any]) -> str:
-    db = answer.get("db")
-    if answer["kind"] == "db" and isinstance(db, DbEvidence):
-        return "saved snapshot (sha256 at its end)" if db.saved_snapshot else "db (no sha256 at its end)"
-    kind = str(answer["kind"])
+def _title(report: dict[str, Any]) -> str:
+    db = report.get("db")
+    if report["kind"] == "db" and isinstance(db, DbEvidence):
+        return "saved snapshot (with a sha256 trailer)" if db.saved_snapshot else "db (no sha256 trailer)"
+    kind = str(report["kind"])
     return {"wal": "WAL file", "wal dir": "WAL", "snap": ".snap file"}.get(kind, kind)
 
 
-def _rows(answer: dict[str, Any]) -> list[tuple[str, str]]:
+def _rows(report: dict[str, Any]) -> list[tuple[str, str]]:
     rows: list[tuple[str, str]] = []
-    db, log, tail, snap = (answer.get(name) for name in ("db", "log", "tail", "snap"))
+    db, wal, replay, snap = (report.get(name) for name in ("db", "log", "tail", "snap"))
     if isinstance(db, DbEvidence):
         rows += _db_rows(db)
     elif isinstance(db, Unknown):
         rows.append(("db", db.unknown))
-    if isinstance(log, Unknown):
-        rows.append(("log", log.unknown))
-    elif log is not None:
-        rows += _log_rows(msgspec.to_builtins(log))
-    if isinstance(tail, ReplayResult):
-        exact = "exactly" if not tail.doubts else "at most"
+    if isinstance(wal, Unknown):
+        rows.append(("WAL", wal.unknown))
+    elif wal is not None:
+        rows += _log_rows(msgspec.to_builtins(wal))
+    if isinstance(replay, ReplayResult):
+        qualifier = "exactly" if not replay.doubts else "at most"
         rows.append(
             (
-                "log beyond the db",
-                f"entries {tail.from_index + 1} to {tail.to_index}, {exact} to revision {tail.revision}"
-                if tail.to_index > tail.from_index
-                else "nothing",
+                "unapplied WAL entries",
+                f"entries {replay.from_index + 1} to {replay.to_index}, which reach {qualifier} revision {replay.revision}"
+                if replay.to_index > replay.from_index
+                else "none",
             )
         )
     if snap is not None:
@@ -66,7 +71,7 @@ def _rows(answer: dict[str, Any]) -> list[tuple[str, str]]:
         rows.append(("voters", ", ".join(f"{voter:x}" for voter in snap["voters"]) or "none"))
         if snap["learners"]:
             rows.append(("learners", ", ".join(f"{learner:x}" for learner in snap["learners"])))
-    process = answer.get("process")
+    process = report.get("process")
     if process is not None and process.running:
         rows.append(
             (
@@ -83,7 +88,7 @@ def _db_rows(db: DbEvidence) -> list[tuple[str, str]]:
     rows = [
         ("revision", f"{db.revision} (compacted up to {db.compact_revision})"),
         ("consistent index, term", f"{db.consistent_index}, {db.term}"),
-        ("size", f"{render.size(db.total_size)} ({db.file_size} bytes in the file)"),
+        ("size", f"{render.size(db.total_size)} (file size: {db.file_size} bytes)"),
         ("cluster version", db.cluster_version or "not set"),
         (
             "members",
@@ -96,23 +101,24 @@ def _db_rows(db: DbEvidence) -> list[tuple[str, str]]:
     if db.alarms:
         rows.append(("alarms", ", ".join(db.alarms)))
     if db.auth_enabled:
-        rows.append(("users and roles", "in force"))
+        rows.append(("authentication", "enabled"))
     if db.status:
         rows.append(("hash", db.status.hash))
         rows.append(("keys", f"{db.status.live_keys} live, {db.status.total_keys} records in all buckets"))
     return rows
 
 
-def _log_rows(log: dict[str, Any]) -> list[tuple[str, str]]:
+def _log_rows(wal: dict[str, Any]) -> list[tuple[str, str]]:
     rows = [
-        ("member, cluster", f"{log['member_id']:x}, {log['cluster_id']:x}"),
-        ("last term, index", f"{log['last_term']}, {log['last_index']} (commit on disk {log['commit']})"),
+        ("member ID, cluster ID", f"{wal['member_id']:x}, {wal['cluster_id']:x}"),
+        ("last term, index", f"{wal['last_term']}, {wal['last_index']} (commit index on disk: {wal['commit']})"),
         (
             "entries",
-            ", ".join(f"{run['first']}-{run['last']} (term {run['term']})" for run in log["runs"][-SHOWN:]) or "none",
+            ", ".join(f"{span['first']}-{span['last']} (term {span['term']})" for span in wal["runs"][-SHOWN:])
+            or "none",
         ),
-        ("end", log["end"]),
+        ("end of WAL", wal["end"]),
     ]
-    for reason in log.get("refusals", ()):
+    for reason in wal.get("refusals", ()):
         rows.append(("etcd must not start", reason))
     return rows

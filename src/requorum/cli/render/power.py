@@ -1,4 +1,4 @@
-"""A shutdown, a startup and maintenance, for people."""
+"""Print the plans and reports of ``shutdown``, ``startup`` and ``maintain``."""
 
 from collections.abc import Iterable, Mapping, Sequence
 
@@ -19,16 +19,16 @@ from requorum.verdict.cluster.shutdown_record import when
 
 
 def plan(planned: Plan, *, commands: bool = False) -> None:
-    """What was found, and what will be done."""
-    out = console.console()
-    out.print(
-        console.styled((planned.cluster, "bold"), f": {planned.summary if planned.phases else 'shut down already'}")
+    """Print a shutdown or startup plan: its phases or, with ``commands``, its full runbook."""
+    screen = console.console()
+    screen.print(
+        console.styled((planned.cluster, "bold"), f": {planned.summary if planned.phases else 'already shut down'}")
     )
     if commands:
         console.say(*runbook.as_text(planned).splitlines())
     for number, phase in enumerate(() if commands else planned.phases, 1):
-        who = ", ".join(step.who for step in phase.steps if step.who)
-        out.item(f"{number:2}. ", phase.title + (f" ({who})" if who else ""))
+        targets = ", ".join(step.who for step in phase.steps if step.who)
+        screen.item(f"{number:2}. ", phase.title + (f" ({targets})" if targets else ""))
     if planned.kind == "shutdown" and planned.power.poweroff:
         _power_off(planned, commands=commands)
     for line in () if commands else runbook.hook_lines(planned):
@@ -37,104 +37,109 @@ def plan(planned: Plan, *, commands: bool = False) -> None:
 
 
 def _power_off(planned: Plan, *, commands: bool) -> None:
-    """The machines go off after the run's last phase, one group after another."""
+    """Print the groups of hosts that are powered off after the last phase, in order."""
     for number, hosts in enumerate(waves(planned), len(planned.phases) + 1):
         console.console().item(f"{number:2}. ", f"power off the machines ({abridged(hosts)})")
         if commands:
             console.say(*(f"    [{quote(host)}] systemctl poweroff --ignore-inhibitors" for host in hosts))
 
 
-def shutdown(turns: Iterable[Shutdown], output: str, where: Sequence[str]) -> int:
-    """How far each cluster came; returns the exit code, and raises StoppedMidway where something may still run."""
-    every = []
-    for done in turns:
-        every.append(done)
+def shutdown(reports: Iterable[Shutdown], output: str, where: Sequence[str]) -> int:
+    """Print each cluster's shutdown report, and return the exit code.
+
+    Raise StoppedMidway if a service may still be running.
+    """
+    printed = []
+    for report in reports:
+        printed.append(report)
         if options.for_programs(output):
-            render.data(done, output, [done.run])
+            render.data(report, output, [report.run])
         else:
-            _shutdown(done)
+            _shutdown(report)
     if not options.for_programs(output):
-        console.say(f"to bring it back: {next_command.typed('startup', *where)}")
-    if left := [f"{part.host}: {part.why}" for done in every for part in done.left]:
+        console.say(f"run `{next_command.typed('startup', *where)}` to start the cluster again")
+    if failures := [f"{part.host}: {part.why}" for report in printed for part in report.left]:
         raise errors.StoppedMidway(
-            "; ".join(dict.fromkeys(left)),
-            changed="no member's data was changed; what could be stopped is stopped",
+            "; ".join(dict.fromkeys(failures)),
+            changed="the shutdown is incomplete; no member's data was changed",
             hint=(
-                "requorum shutdown --force tries again (with --hold, nothing can restart etcd), requorum "
-                "startup switches everything back on"
+                "run `requorum shutdown --force` to try again (add --hold to prevent etcd from "
+                "restarting), or `requorum startup` to start the cluster"
             ),
         )
-    return errors.DONE_WITH_WARNINGS if any(done.warnings for done in every) else errors.DONE
+    return errors.DONE_WITH_WARNINGS if any(report.warnings for report in printed) else errors.DONE
 
 
-def _shutdown(done: Shutdown) -> None:
-    certificate = done.certificate
-    state = "is shut down in part" if done.left else "was shut down already" if done.already else "is shut down"
-    _headline(f"{done.cluster} {state}", done.warnings)
-    _facts(
-        _certified(certificate, done.already)
-        if certificate
-        else {"disks": "not read: there is no power-off certificate"}
+def _shutdown(report: Shutdown) -> None:
+    record = report.certificate
+    state = "is partly shut down" if report.left else "was already shut down" if report.already else "is shut down"
+    _headline(f"{report.cluster} {state}", report.warnings)
+    _facts(_certified(record, report.already) if record else {"disks": "not read, so no shutdown record was written"})
+    boot = (
+        "the cluster is fenced and will not start" if record and record.held else "enabled services start automatically"
     )
-    boot = "fenced: no boot starts it" if certificate and certificate.held else "what is enabled starts by itself"
     _facts(
         {
-            "going off": f"{abridged(done.off)} (no longer answering)" if done.off else "",
-            "goes last": done.last and f"{done.last}, this machine, in a few seconds",
-            "on waking": "nothing starts by itself" if done.suspend else "",
-            "next boot": boot if certificate and not done.suspend else "",
+            "power off": f"{abridged(report.off)} (no longer responding)" if report.off else "",
+            "last host": report.last and f"{report.last} (this machine) powers off in a few seconds",
+            "on resume": "the cluster does not start automatically" if report.suspend else "",
+            "next boot": boot if record and not report.suspend else "",
         }
     )
-    _remarks(abridged_warnings(reasons_of(done)), done.notes)
-    if done.safe:
-        names = ", ".join(done.safe) if done.off else abridged(done.safe)  # name every host that --poweroff left on
-        console.console().print(f"safe to {'suspend' if done.suspend else 'switch off'} now, in this order: {names}")
+    _remarks(abridged_warnings(reasons_of(report)), report.notes)
+    if report.safe:
+        names = (
+            ", ".join(report.safe) if report.off else abridged(report.safe)
+        )  # name every host that --poweroff left on
+        console.console().print(f"safe to {'suspend' if report.suspend else 'power off'} now, in this order: {names}")
 
 
-def _certified(certificate: PowerOff, earlier: bool) -> dict[str, str]:
-    end = f"entry {certificate.index} (term {certificate.term})"
-    at = "" if certificate.hash_revision == certificate.revision else f" at revision {certificate.hash_revision}"
+def _certified(record: PowerOff, earlier: bool) -> dict[str, str]:
+    end = f"entry {record.index} (term {record.term})"
+    hash_suffix = "" if record.hash_revision == record.revision else f" at revision {record.hash_revision}"
     paths: dict[str, list[str]] = {}
-    for host, _, path in (copy.partition(":") for copy in certificate.snapshots):
+    for host, _, path in (copy.partition(":") for copy in record.snapshots):
         paths.setdefault(path, []).append(host)
     return {
-        "disks then" if earlier else "disks": f"the highest log ends at {end}"
-        if certificate.doubts
-        else f"every log ends at {end}, every db is sound",
-        "data": f"revision {certificate.revision}" + (f", hash {certificate.hash}{at}" if certificate.hash else ""),
-        "certified": f"{when(certificate)} by {certificate.by}",
+        "last seen" if earlier else "disks": f"the most up-to-date WAL ends at {end}"
+        if record.doubts
+        else f"every WAL ends at {end}, and every db is intact",
+        "data": f"revision {record.revision}" + (f", hash {record.hash}{hash_suffix}" if record.hash else ""),
+        "recorded": f"{when(record)} by {record.by}",
         "snapshot": "; ".join(f"{path} on {', '.join(hosts)}" for path, hosts in paths.items()),
-        "cordoned": abridged(certificate.cordoned),
+        "cordoned": abridged(record.cordoned),
     }
 
 
 def not_started(judged: SurveyAndVerdict, output: str, where: Sequence[str]) -> None:
-    """What a survey would say."""
+    """Print the survey and verdict that explain why a startup was refused."""
     if options.for_programs(output):
         render.data(judged, output)
     else:
-        leads_on = next_command.on_hosts(judged.survey, judged.verdict, where)
-        render.survey_and_verdict(judged.survey, judged.verdict, explain=False, following=leads_on)
+        command = next_command.on_hosts(judged.survey, judged.verdict, where)
+        render.survey_and_verdict(judged.survey, judged.verdict, explain=False, following=command)
 
 
 def startup(done: Startup, output: str) -> int:
-    """What is back; returns the exit code."""
+    """Print a startup report, and return the exit code."""
     if options.for_programs(output):
         render.data(done, output, [done.run])
     else:
-        proof, certificate = done.proof, done.certificate
+        proof, record = done.proof, done.certificate
         _headline(f"{done.cluster} is up", done.warnings)
-        same = f"up to revision {certificate.hash_revision}, the same hash as at the shutdown" if certificate else ""
+        hash_note = f"the hash at revision {record.hash_revision} matches the shutdown record" if record else ""
         _facts(
             {
                 "found": done.found,
                 "etcd": f"{', '.join(row.member for row in proof.rows)}: revision {proof.revision}, hash {proof.hash}"
                 if proof
                 else "",
-                "data": same if done.as_certified else "",
+                "data": hash_note if done.as_certified else "",
                 "uncordoned": abridged(done.uncordoned),
-                "cordoned": f"{abridged(done.left_cordoned)} (not by a shutdown)" if done.left_cordoned else "",
-                "kept": f"copies of the disks, until requorum cleanup {done.recovery.run}" if done.recovery else "",
+                "cordoned": f"{abridged(done.left_cordoned)} (unrelated to the shutdown)" if done.left_cordoned else "",
+                "kept": f"copies of the data; run `requorum cleanup {done.recovery.run}` to delete them"
+                if done.recovery
+                else "",
             }
         )
         _remarks(abridged_warnings(reasons_of(done)), done.notes)
@@ -142,8 +147,8 @@ def startup(done: Startup, output: str) -> int:
 
 
 def dbs(found: Maintenance) -> None:
-    """Their sizes, and what fills them."""
-    out, sizes = console.console(), render.table("member", ">db size", ">in use", ">quota", "")
+    """Print the db sizes, a breakdown of their contents, and any alarms or known etcd bugs."""
+    screen, sizes = console.console(), render.table("member", ">db size", ">in use", ">quota", "")
     for db in found.dbs:
         sizes.add_row(
             db.member,
@@ -151,28 +156,31 @@ def dbs(found: Maintenance) -> None:
             render.size(db.quota) if db.quota > 0 else "-",
             "leader" * db.leader,
         )
-    out.print(sizes, "")
+    screen.print(sizes, "")
     if found.usage:
-        kinds = render.table("what fills it (about)", ">keys", ">live", ">history")
+        kinds = render.table("contents (estimated)", ">keys", ">live", ">history")
         for usage in found.usage:
             kinds.add_row(usage.kind, str(usage.keys), render.size(usage.live), render.size(usage.history))
-        out.print(kinds, "")
+        screen.print(kinds, "")
     if found.alarms:
-        out.print(console.styled((f"alarm {', '.join(found.alarms)}:", "bold red"), " etcd refuses every write"))
+        screen.print(console.styled((f"alarm {', '.join(found.alarms)}:", "bold red"), " etcd is rejecting all writes"))
     _remarks(found.known_faults)
 
 
-def measured(one: Measured) -> None:
-    """An action that is done."""
-    console.say(f"{one.action}: from {render.size(one.before)} to {render.size(one.after)} in {one.seconds:.1f} s")
+def measured(measurement: Measured) -> None:
+    """Print a completed maintenance action, with its duration and the db size before and after."""
+    console.say(
+        f"{measurement.action}: from {render.size(measurement.before)} to {render.size(measurement.after)} "
+        f"in {measurement.seconds:.1f} s"
+    )
 
 
 def maintained(done: Maintenance) -> None:
-    """The end of it."""
+    """Print the outcome of the maintenance: the alarm state, the snapshot path and any warnings."""
     if done.alarms and not done.alarms_left:
-        console.console().print(console.styled(("the alarm is disarmed: etcd takes writes again", "green")))
+        console.console().print(console.styled(("the alarm is disarmed, and etcd accepts writes again", "green")))
     if done.snapshot:
-        console.say(f"a snapshot from before: {done.snapshot}")
+        console.say(f"snapshot taken before the maintenance: {done.snapshot}")
     _remarks(done.warnings)
 
 
@@ -185,7 +193,7 @@ def _headline(text: str, warnings: Sequence[str]) -> None:
 
 def _facts(facts: Mapping[str, str]) -> None:
     for name, text in facts.items():
-        if text.startswith("/"):  # a path is there to be copied
+        if text.startswith("/"):  # keep the path easy to copy
             console.say(f"  {name + ':':12}{text}")
         elif text:
             console.console().item(f"  {name + ':':12}", text)

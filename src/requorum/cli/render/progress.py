@@ -1,4 +1,4 @@
-"""How a run is shown on standard error: a line for each phase, one live row for each step on a terminal."""
+"""Show a run's progress on standard error."""
 
 import signal
 import sys
@@ -18,8 +18,10 @@ _MARKS = {"done": ("ok", "green"), "failed": ("failed", "bold red"), "undone": (
 
 
 class Shown:
-    """Progress on a terminal (live rows) or in a log (plain lines). The first Ctrl-C ends what is under way and lets the run say
-    where it stands; the second one waits for nothing."""
+    """A progress display with live rows on a terminal, and plain lines elsewhere.
+
+    The first Ctrl-C asks the run to stop and report its state. The second exits immediately.
+    """
 
     def __init__(self, console: terminal_console.Screen | None = None) -> None:
         self.console = console or terminal_console.console(err=True)
@@ -41,47 +43,47 @@ class Shown:
             raise KeyboardInterrupt
         self.asked_to_stop.set()
         stream = log.Notes() if log.is_json() else sys.stderr
-        print("stopping: ending the running programs; press Ctrl-C again to exit at once", file=stream)
+        print("stopping the running commands; press Ctrl-C again to exit immediately", file=stream)
 
     def interrupted(self) -> bool:
-        """Whether Ctrl-C was pressed."""
+        """Return whether Ctrl-C was pressed."""
         return self.asked_to_stop.is_set()
 
     def pause(self) -> None:
-        """Draw no rows until the next phase: the operator is asked."""
+        """Hide the live rows until the next phase, so that they do not overwrite a prompt."""
         waiting.DISPLAY.rows = None
 
     def phase(self, number: int, of: int, title: str) -> None:
-        """A phase begins."""
+        """Print the heading of a new phase."""
         waiting.DISPLAY.rows = self._lines
-        where = f"{number}/{of} " if of else ""
-        self.console.print(terminal_console.styled((f"{where}{title}", "bold")))
+        counter = f"{number}/{of} " if of else ""
+        self.console.print(terminal_console.styled((f"{counter}{title}", "bold")))
 
     def moved(self, host: str, done: int, of: int) -> None:
-        """Bytes have gone to a host."""
-        began, _ = self.transfers.get(host, (time.monotonic(), ""))
-        rate = done / max(time.monotonic() - began, 0.1)
+        """Update the byte count and rate shown for a transfer to ``host``."""
+        started, _ = self.transfers.get(host, (time.monotonic(), ""))
+        rate = done / max(time.monotonic() - started, 0.1)
         text = f"{render.size(done)} of {render.size(of)}, {render.size(int(rate))}/s"
-        self.transfers[host] = (began, text)
+        self.transfers[host] = (started, text)
         if done >= of:
             del self.transfers[host]
 
     def caught_up(self, member: str, applied: int, of: int) -> None:
-        """A learner has applied so many entries of the leader's."""
-        began, _ = self.transfers.get(member, (time.monotonic(), ""))
-        self.transfers[member] = (began, f"entry {applied} of {of} applied")
+        """Update the row that shows how many of the leader's entries a learner has applied."""
+        started, _ = self.transfers.get(member, (time.monotonic(), ""))
+        self.transfers[member] = (started, f"entry {applied} of {of} applied")
         if applied >= of:
             del self.transfers[member]
 
     def step(self, step: Step, state: str, detail: str) -> None:
-        """A step begins or ends."""
+        """Add a live row when a step begins, and print its result when it ends."""
         name = step.who or "all"
         if state == "begins":
             self.rows[step.id] = (time.monotonic(), name, step.host or name, detail)
             return
-        began, *_ = self.rows.pop(step.id, (time.monotonic(),))
+        started, *_ = self.rows.pop(step.id, (time.monotonic(),))
         mark, style = _MARKS[state]
-        seconds = f"{time.monotonic() - began:.1f} s"
+        seconds = f"{time.monotonic() - started:.1f} s"
         self.console.print(
             terminal_console.styled(
                 "    ", f"{name:<12} ", (mark, style), f" {seconds}", f"  {detail}" if detail else ""
@@ -89,23 +91,23 @@ class Shown:
         )
 
     def _lines(self, actions: Mapping[str, str]) -> list[str]:
-        """Return a line for each step and transfer in progress, then the ``actions`` of hosts that no line names."""
-        now, left = time.monotonic(), dict(actions)
+        """Return a line for each step and transfer in progress, followed by the ``actions`` of the other hosts."""
+        now, remaining = time.monotonic(), dict(actions)
         lines = [
-            f"{name:<12} {now - began:.0f} s  {'; '.join(filter(None, [detail, left.pop(host, '')]))}".rstrip()
-            for began, name, host, detail in list(self.rows.values())
+            f"{name:<12} {now - started:.0f} s  {'; '.join(filter(None, [detail, remaining.pop(host, '')]))}".rstrip()
+            for started, name, host, detail in list(self.rows.values())
         ]
-        lines += [f"{host:<12} {now - began:.0f} s  {text}" for host, (began, text) in list(self.transfers.items())]
-        return lines and lines + [f"  on {host}: {action}" for host, action in left.items()]
+        lines += [f"{host:<12} {now - started:.0f} s  {text}" for host, (started, text) in list(self.transfers.items())]
+        return lines and lines + [f"  on {host}: {action}" for host, action in remaining.items()]
 
 
 class Logged(Shown):
-    """The same for ``--log-json``."""
+    """A progress display that emits JSON events, for ``--log-json``."""
 
     def phase(self, number: int, of: int, title: str) -> None:
-        """A phase begins."""
+        """Log the start of a phase."""
         log.event("phase", number=number, of=of, message=title)
 
     def step(self, step: Step, state: str, detail: str) -> None:
-        """A step begins or ends."""
+        """Log the start or end of a step."""
         log.event("step", step=step.id, kind=step.kind, target=step.who, state=state, message=detail)

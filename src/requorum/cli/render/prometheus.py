@@ -1,4 +1,4 @@
-"""A check as metrics, for the textfile collector of Prometheus' node exporter."""
+"""Write check results as metrics for the Prometheus node exporter's textfile collector."""
 
 import datetime
 import time
@@ -13,8 +13,10 @@ STATES = {"ok": 0, "warning": 1, "critical": 2, "": 3}
 
 
 def write(path: Path | None, cluster: str, checked: Checked | None) -> None:
-    """Replace the file, if one is named, in one step; a check that could not be made is written down too. A failure is told, and
-    leaves the exit code to the check."""
+    """Replace the metrics file at ``path`` atomically. Do nothing if ``path`` is None.
+
+    ``checked`` is None if the check could not run. A write error prints a warning and does not affect the exit code.
+    """
     if path is None:
         return
     from prometheus_client import CollectorRegistry, Gauge, write_to_textfile
@@ -29,38 +31,50 @@ def write(path: Path | None, cluster: str, checked: Checked | None) -> None:
     try:
         write_to_textfile(str(path), registry)
     except OSError as err:
-        console.say(f"warning: {path} was not written: {err.strerror}", err=True)
+        console.say(f"warning: cannot write {path}: {err.strerror}", err=True)
 
 
 def _gauges(checked: Checked | None) -> list[tuple[str, str, str, Mapping[str, float]]]:
-    """Of each its name, its help, its label beside the cluster, and its values by that."""
+    """Return each gauge as (name, help text, extra label name, values by label value)."""
     state = STATES[checked.report.state if checked else ""]
-    always = [
-        ("check_state", "0 ok, 1 warning, 2 critical, 3 it could not be checked.", "", {"": float(state)}),
-        ("check_timestamp_seconds", "When it was checked.", "", {"": time.time()}),
+    basic = [
+        ("check_state", "Result of the check: 0 ok, 1 warning, 2 critical, 3 unknown.", "", {"": float(state)}),
+        ("check_timestamp_seconds", "Unix time of the check.", "", {"": time.time()}),
     ]
     if checked is None:
-        return [*always]
+        return [*basic]
     report, members = checked.report, checked.judged.survey.members
     ready = datetime.datetime.fromisoformat(report.ready_at).timestamp() if report.ready_at else 0
-    levels = {level: sum(one.level == level for one in report.findings) for level in ("warning", "danger")}
-    sizes = {one.name: one.readable_db.total_size for one in members if one.readable_db}
-    quotas = {one.name: one.known_config.quota for one in members if one.known_config}
-    free = {one.name: one.layout.free for one in members if one.layout}
-    ends = {one.name: min(each.not_after for each in one.certificates) for one in members if one.certificates}
+    levels = {level: sum(finding.level == level for finding in report.findings) for level in ("warning", "danger")}
+    sizes = {member.name: member.readable_db.total_size for member in members if member.readable_db}
+    quotas = {member.name: member.known_config.quota for member in members if member.known_config}
+    free = {member.name: member.layout.free for member in members if member.layout}
+    expiries = {
+        member.name: min(cert.not_after for cert in member.certificates) for member in members if member.certificates
+    }
     return [
-        *always,
-        ("findings", "What the check found, less what is accepted.", "level", levels),
+        *basic,
+        ("findings", "Number of findings, excluding accepted warnings.", "level", levels),
         (
             "ready_state",
-            "The last check --ready: as check_state, 3 if there was none.",
+            "Result of the last readiness check: 0 ok, 1 warning, 2 critical, 3 never run.",
             "",
             {"": STATES[report.ready_state]},
         ),
-        ("ready_timestamp_seconds", "When check --ready was last done; 0 for never.", "", {"": ready}),
-        ("member_serving", "1 if it answers with a leader.", "member", {one.name: serves(one) for one in members}),
-        ("db_size_bytes", "The size of its db.", "member", sizes),
-        ("db_quota_bytes", "The size at which etcd refuses writes.", "member", quotas),
-        ("disk_free_bytes", "The room beside its data.", "member", free),
-        ("certificate_expiry_timestamp_seconds", "When the first of its certificates expires.", "member", ends),
+        ("ready_timestamp_seconds", "Unix time of the last readiness check, or 0 if it never ran.", "", {"": ready}),
+        (
+            "member_serving",
+            "1 if the member responds and has a leader, otherwise 0.",
+            "member",
+            {member.name: serves(member) for member in members},
+        ),
+        ("db_size_bytes", "Size of the member's db.", "member", sizes),
+        ("db_quota_bytes", "The member's db quota, above which etcd rejects writes.", "member", quotas),
+        ("disk_free_bytes", "Free space on the member's data file system.", "member", free),
+        (
+            "certificate_expiry_timestamp_seconds",
+            "Earliest expiry of the member's TLS certificates, as Unix time.",
+            "member",
+            expiries,
+        ),
     ]

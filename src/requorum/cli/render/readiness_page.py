@@ -1,4 +1,4 @@
-"""The page to print: what an operator needs when everything is down. It names keys by their paths, and holds none."""
+"""Render the readiness report as a printable page for use in an outage. It shows key paths, never key contents."""
 
 import re
 from collections.abc import Iterator, Sequence
@@ -13,7 +13,7 @@ from requorum.reports.ready import Ready, ReadyHost
 from requorum.verdict.explain.summary import duration
 
 COLUMNS = 88
-"""How much of a command fits on a line of A4 or Letter paper."""
+"""The number of characters of a command that fit on a line of A4 or Letter paper."""
 _SHORT_WORD = 40
 _HEAD = """<!doctype html>
 <html lang="en">
@@ -35,18 +35,21 @@ h2, h3 { break-after: avoid }
 
 
 def markdown(report: Ready, where: Sequence[str]) -> str:
-    """``where`` are the options that name the hosts."""
+    """Return the printable page as Markdown. ``host_args`` are appended to each suggested command."""
     return "\n\n".join(filter(None, _blocks(report, where))) + "\n"
 
 
 def html(text: str) -> str:
-    """The same as one file that loads nothing."""
+    """Convert the Markdown page to a self-contained HTML document."""
     body = re.sub(r"<[^>]*>|[^<\s]+", _unbroken, MarkdownIt("js-default").render(text))
     return f"{_HEAD}{body}</html>\n"
 
 
 def _unbroken(match: re.Match[str]) -> str:
-    """Box a word, or a browser would break it at a hyphen. If no line can hold it, it breaks after a slash or a comma."""
+    """Wrap a word in a span so that a browser does not break it at a hyphen.
+
+    A word that is longer than a line can still break after a slash or a comma.
+    """
     word = match[0]
     if word.startswith("<") or not re.search(r"[-/|?!%$\\(){}\[\]+].", word):
         return word
@@ -58,38 +61,42 @@ def _box(content: str) -> str:
     return f'<span class="word">{content}</span>'
 
 
-def _blocks(report: Ready, where: Sequence[str]) -> Iterator[str]:
+def _blocks(report: Ready, host_args: Sequence[str]) -> Iterator[str]:
     yield f"# If etcd is down: {_plain(report.cluster)}"
     yield f"Checked on {report.at[:10]} by {_plain(report.by)} with requorum {__version__}: **{READY[report.state]}**."
     items = [f"A recovery takes about {duration(report.seconds)}."] if report.seconds else []
-    items += [f"Loss {disaster}: {loss}." for disaster, loss in report.losses.items()]
+    items += [f"Data loss {disaster}: {loss}." for disaster, loss in report.losses.items()]
     items += [f"{finding.level}: {finding.subject}: {finding.text}" for finding in report.findings]
     yield "\n".join(f"- {_plain(item)}" for item in items)
-    yield "## What to type"
-    yield "Delete nothing, copy no data dir over another, and do not start etcd with `--force-new-cluster`."
+    yield "## What to run"
+    yield "Do not delete anything, copy one data dir over another, or start etcd with `--force-new-cluster`."
     yield _code(
-        f"{next_command.typed('on-call', *where)}  # one question at a time; or, step by step:",
-        f"{next_command.typed('survey', *where)}  # only reads",
-        f"{next_command.typed('recover', *where)}  # asks before it stops or moves anything",
-        f"{next_command.typed('runs', *where)}  # shows an interrupted run, which can be resumed or rolled back",
-        next_command.typed("check", *where),
+        f"{next_command.typed('on-call', *host_args)}  # guided recovery; or use the commands below",
+        f"{next_command.typed('survey', *host_args)}  # reads the disks and changes nothing",
+        f"{next_command.typed('recover', *host_args)}  # asks before it stops or moves anything",
+        f"{next_command.typed('runs', *host_args)}  # shows an interrupted run, which can be resumed or rolled back",
+        next_command.typed("check", *host_args),
     )
     yield "## Hosts"
-    yield "\n".join(["| fact | hosts | value |", "|---|---|---|", *_host_rows(report.hosts)])
-    yield "## By hand, without requorum"
+    yield "\n".join(["| property | hosts | value |", "|---|---|---|", *_host_rows(report.hosts)])
+    yield "## Manual recovery without requorum"
     if not report.runbook:
-        yield "Not every member is known. Put that right, and print this page again."
+        yield (
+            "The manual steps are unavailable because some members could not be fully inspected. Fix the problems "
+            "listed above, and print this page again."
+        )
         return
     yield (
-        "Only if quorum is lost for good. This restores a db without its log, and so **loses the last writes**, which requorum "
-        "would keep. Type as root, and finish each step on every host before the next. It can be used once, and only while the "
-        "members are those above."
+        "Use this procedure only if quorum is permanently lost. It restores a db without its WAL, so it "
+        "**loses the most recent writes**, which requorum would keep. Run the commands as root, and finish "
+        "each step on every host before starting the next. The commands can be used only once, and only for "
+        "the members listed above."
     )
     for number, section in enumerate(report.runbook, 1):
         yield f"### {number}. {section.title}"
         for lines in dict.fromkeys(section.commands.values()):
-            # A paragraph, or Markdown would merge the commands of different hosts into one block.
-            yield f"On {_plain(', '.join(host for host, own in section.commands.items() if own == lines))}:"
+            # Without a paragraph between them, Markdown would merge the commands of different hosts.
+            yield f"On {_plain(', '.join(host for host, commands in section.commands.items() if commands == lines))}:"
             yield _code(*lines)
 
 
@@ -101,17 +108,20 @@ def _host_rows(hosts: Sequence[ReadyHost]) -> Iterator[str]:
             if fact in host.facts:
                 by_value.setdefault(host.facts[fact], []).append(host.name)
         for number, (value, names) in enumerate(by_value.items()):
-            who = "all" if len(names) == len(hosts) > 1 else ", ".join(names)
-            yield f"| {'' if number else fact} | {_plain(who)} | {_plain(value)} |"
+            host_list = "all" if len(names) == len(hosts) > 1 else ", ".join(names)
+            yield f"| {'' if number else fact} | {_plain(host_list)} | {_plain(value)} |"
 
 
 def _plain(text: str) -> str:
-    """What hosts have said, such that it is no markup."""
+    """Escape untrusted text so that Markdown renders it literally."""
     return re.sub(r"[\\`*_\[\]<>|&~]", r"\\\g<0>", console.printable(text))
 
 
 def _code(*lines: str) -> str:
-    """Return a fenced block. Indenting it would split continued words for someone who copies from the Markdown source."""
+    """Return shell lines as a fenced code block.
+
+    An indented block would add spaces inside continued words when they are copied from the Markdown source.
+    """
     indent = wrapping.SCRIPT_INDENT
     script = [indent + console.printable(line) for line in lines]
     rows = (

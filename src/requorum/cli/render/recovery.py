@@ -1,4 +1,4 @@
-"""What a run will do, and how it ended, for people."""
+"""Print the plan and the outcome of a recovery or member replacement."""
 
 from requorum import errors
 from requorum.cli import next_command, options
@@ -15,19 +15,21 @@ from requorum.shellwords import operand
 
 
 def planned(found: Planned, *, wide: bool = False, explain: bool = False, commands: bool = False) -> None:
-    """What was seen and decided, and what will be done: phase by phase, or with every command, as a runbook."""
+    """Print the survey, the verdict and the plan. With ``commands``, print the plan as a full runbook."""
     if found.plan.switches:
         render_power.plan(found.plan, commands=commands)
         return
-    named = found.plan.source if found.plan.named else None
-    render.survey_and_verdict(found.survey, found.verdict, wide=wide, explain=explain or wide or commands, named=named)
-    out, plan = console.console(), found.plan
-    out.print()
+    chosen_source = found.plan.source if found.plan.named else None
+    render.survey_and_verdict(
+        found.survey, found.verdict, wide=wide, explain=explain or wide or commands, named=chosen_source
+    )
+    screen, plan = console.console(), found.plan
+    screen.print()
     if commands:
-        out.print(f"plan {plan.run} for {plan.cluster} (etcd {plan.etcd_version}):")
-        out.print(*runbook.as_text(plan).split("\n"), sep="\n", soft_wrap=True)
+        screen.print(f"plan {plan.run} for {plan.cluster} (etcd {plan.etcd_version}):")
+        screen.print(*runbook.as_text(plan).split("\n"), sep="\n", soft_wrap=True)
     else:
-        how = (
+        preview_command = (
             next_command.typed("member", "replace", plan.lost or plan.replaced.name, "--dry-run")
             if plan.kind == "replace member"
             else next_command.typed(
@@ -38,22 +40,24 @@ def planned(found: Planned, *, wide: bool = False, explain: bool = False, comman
                 ),
             )
         )
-        out.print(f"plan {plan.run} for {plan.cluster} (etcd {plan.etcd_version}); `{how}` prints every command")
+        screen.print(
+            f"plan {plan.run} for {plan.cluster} (etcd {plan.etcd_version}); run `{preview_command}` to see every command"
+        )
         for number, phase in enumerate(plan.phases if explain or wide or plan.kind == "replace member" else (), 1):
-            who = ", ".join(step.who for step in phase.steps if step.who)
-            out.print(f"{number:2}. {phase.title}" + (f" ({who})" if who else ""))
+            targets = ", ".join(step.who for step in phase.steps if step.who)
+            screen.print(f"{number:2}. {phase.title}" + (f" ({targets})" if targets else ""))
         for line in runbook.hook_lines(plan):
             console.say(line)
     if plan.full:
-        out.print(f"note: {FULL}")
+        screen.print(f"note: {FULL}")
     if plan.without_python:
-        out.print(f"note: {mirrors.note(plan)}", soft_wrap=True)
+        screen.print(f"note: {mirrors.note(plan)}", soft_wrap=True)
     for warning in plan.warnings:
-        out.print(f"warning: {warning}")
+        screen.print(f"warning: {warning}")
 
 
 def recovery(done: Recovery, output: str) -> int:
-    """How a run ended, in the way that was asked for; returns its exit code."""
+    """Print a recovery report in the ``output`` format, and return the exit code."""
     if options.for_programs(output):
         render.data(done, output, [done.run])
     else:
@@ -61,24 +65,27 @@ def recovery(done: Recovery, output: str) -> int:
     return errors.DONE_WITH_WARNINGS if done.warnings else errors.DONE
 
 
-def _recovery(done: Recovery, *, wide: bool) -> None:
-    out = console.console()
-    render.proof(done.proof, wide=wide)
-    shown = reasons_of(done.proof)
-    for reason in reasons_of(done):
+def _recovery(report: Recovery, *, wide: bool) -> None:
+    screen = console.console()
+    render.proof(report.proof, wide=wide)
+    shown = reasons_of(report.proof)
+    for reason in reasons_of(report):
         if reason not in shown:
-            out.print(f"warning: {reason.text}")
-    replaced = done.verdict == "replace member"
-    if done.snapshot is not None:
-        when = "from before" if replaced else "of this state"
-        saved = done.snapshot
-        out.print(f"a snapshot {when} is on {saved.host}: {saved.path} ({render.size(saved.size)})", soft_wrap=True)
-    lines = [f"run {done.run} is done; the {'snapshot' if done.removed else 'old data'} is kept:"]
+            screen.print(f"warning: {reason.text}")
+    replaced = report.verdict == "replace member"
+    if report.snapshot is not None:
+        description = "from before the replacement" if replaced else "of the recovered cluster"
+        snapshot = report.snapshot
+        screen.print(
+            f"a snapshot {description} is on {snapshot.host}: {snapshot.path} ({render.size(snapshot.size)})",
+            soft_wrap=True,
+        )
+    lines = [f"run {report.run} is done; the {'snapshot' if report.removed else 'old data'} is kept:"]
     if not replaced:
-        lines.append(f"  requorum rollback {done.run}   puts it back")
-    lines.append(f"  requorum cleanup {done.run}    removes it for good")
+        lines.append(f"  run `requorum rollback {report.run}` to restore the old data")
+    lines.append(f"  run `requorum cleanup {report.run}` to delete it permanently")
     lines += [
-        f"  requorum member replace {operand(left.member)}   gives the cluster its member {left.member} again"
-        for left in done.left_fenced
+        f"  run `requorum member replace {operand(fenced.member)}` to return {fenced.member} to the cluster"
+        for fenced in report.left_fenced
     ]
-    out.print(*lines, sep="\n", soft_wrap=True)
+    screen.print(*lines, sep="\n", soft_wrap=True)

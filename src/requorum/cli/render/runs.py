@@ -1,4 +1,4 @@
-"""The runs that are known, and their cleanup, for people."""
+"""Print the reports of ``requorum runs`` and ``requorum cleanup``."""
 
 from collections.abc import Sequence
 
@@ -10,57 +10,61 @@ from requorum.verdict.explain.summary import duration
 
 
 def runs(known: Runs, *, whole: bool, again: Sequence[str] = ()) -> None:
-    """Print a line for each run, or its ``whole`` record. ``again`` are the options that name the same hosts."""
-    out = console.console()
+    """Print a table of runs or, with ``detailed``, the full record of each.
+
+    ``host_args`` are appended to each suggested command.
+    """
+    screen = console.console()
     if not known.runs:
-        out.print("no runs were begun on this machine" if known.on_hosts or known.not_asked else "no runs")
+        screen.print("no runs were started on this machine" if known.on_hosts or known.not_asked else "no runs")
     elif whole:
         for row in known.runs:
             _record(row)
     else:
-        made = render.table("run", "cluster", "verdict", "state", ">steps")
-        for column in made.columns[:2]:
-            column.no_wrap = True  # they are typed again
+        table = render.table("run", "cluster", "verdict", "state", ">steps")
+        for column in table.columns[:2]:
+            column.no_wrap = True  # operators copy these values into commands
         for row in known.runs:
-            made.add_row(row.run, row.cluster, row.verdict, _state(row), _steps(row))
-        out.print(made)
-        out.print("who, when, and what was lost: requorum runs RUN")
-    here = {row.run for row in known.runs}
-    for elsewhere in known.on_hosts:
-        if elsewhere.run not in here:
-            console.say(f"on {', '.join(elsewhere.hosts)}: run {elsewhere.run} {_elsewhere(elsewhere, again)}")
+            table.add_row(row.run, row.cluster, row.verdict, _state(row), _steps(row))
+        screen.print(table)
+        screen.print("run `requorum runs RUN` to see a run's operators, times and predicted loss")
+    local_runs = {row.run for row in known.runs}
+    for remote in known.on_hosts:
+        if remote.run not in local_runs:
+            console.say(f"on {', '.join(remote.hosts)}: run {remote.run} {_elsewhere(remote, again)}")
     for fault in known.unreadable:
-        out.print(f"unreadable: {fault}")
-    for why in known.not_asked:
-        out.print(f"not asked for more runs: {why}")
+        screen.print(f"unreadable: {fault}")
+    for reason in known.not_asked:
+        screen.print(f"the list may be incomplete: {reason}")
 
 
 def cleaned(report: Cleaned, again: Sequence[str]) -> None:
     """Print what the cleanup of one run deleted, and what it left."""
-    what = "the data that it had restored" if report.rolled_back else "the old data"
+    deleted = "the rolled-back data" if report.rolled_back else "the old data"
     if report.only_on:
-        console.say(f"run {report.run} is cleaned up: its remaining files on {', '.join(report.only_on)} are removed")
+        console.say(f"run {report.run} is cleaned up: its remaining files on {', '.join(report.only_on)} were deleted")
     else:
-        console.say(f"run {report.run} is cleaned up: {what} and its snapshots are removed")
+        console.say(f"run {report.run} is cleaned up: {deleted} and the run's snapshots were deleted")
     if report.newer is not None:
-        console.say(f"this included data that the cluster may lack: {report.newer.why}")
-        console.say(*(f"  {place}" for place in report.newer.locations))
+        console.say(f"the cleanup deleted data that the cluster may lack: {report.newer.why}")
+        console.say(*(f"  {location}" for location in report.newer.locations))
     if report.kept:
         console.say(
-            "kept, because neither etcd nor requorum made it (move it where you want it, or remove it by hand):"
+            "these files were kept because neither etcd nor requorum created them; move or delete them manually:"
         )
         console.say(*(f"  {path}" for path in report.kept))
     if report.left:
         command = shellwords.requorum("status", *again)
         console.say(
-            f"nothing was removed on {', '.join(report.left)}; if it comes back, {command} shows what is left there"
+            f"nothing was deleted on {', '.join(report.left)}; if a skipped host comes back, run `{command}` to "
+            "list its remaining files"
         )
 
 
 def cleanup(report: Cleanup, again: Sequence[str]) -> None:
-    """Print each run of a bulk cleanup: those that were cleaned up, then the others with the reason."""
-    for each in report.cleaned:
-        cleaned(each, again)
+    """Print the outcome of a bulk cleanup, including the reason why each skipped run was kept."""
+    for result in report.cleaned:
+        cleaned(result, again)
     for skipped in report.skipped:
         console.say(f"run {skipped.run} was not cleaned up: {skipped.refusal.message}")
         if skipped.refusal.hint:
@@ -76,10 +80,10 @@ def _record(row: RunRow) -> None:
         "predicted": f"{row.loss}: {row.unproven}" if row.unproven else row.loss,
         "state": f"{_state(row)} ({_steps(row)} steps)",
         "set aside": _set_aside(row.set_aside_writes),
-        "by": ", ".join(row.by),
-        "began": _time(row.began),
-        "took": "" if row.seconds is None else duration(row.seconds),
-        "last sign": _time(row.last_sign),
+        "operators": ", ".join(row.by),
+        "started": _time(row.began),
+        "duration": "" if row.seconds is None else duration(row.seconds),
+        "last active": _time(row.last_sign),
         "cleaned up": row.cleaned_up and f"{_time(row.cleaned_up)} by {row.cleaned_by}",
         "plan sha256": row.plan_sha256,
     }.items():
@@ -88,7 +92,11 @@ def _record(row: RunRow) -> None:
 
 
 def _set_aside(writes: int) -> str:
-    return f"{writes if writes > 0 else 'an unknown number of'} later writes, by its rollback" if writes else ""
+    return (
+        f"{writes if writes > 0 else 'an unknown number of'} writes accepted between the run and its rollback"
+        if writes
+        else ""
+    )
 
 
 def _time(stamp: str) -> str:
@@ -96,18 +104,18 @@ def _time(stamp: str) -> str:
 
 
 def _state(row: RunRow) -> str:
-    state = f"{row.state}: {', '.join(row.left)} left" if row.left else row.state
+    state = f"{row.state}: {', '.join(row.left)} remaining" if row.left else row.state
     return f"{state}, cleaned up" if row.cleaned_up else state
 
 
-def _elsewhere(run_on_hosts: RunOnHosts, again: Sequence[str]) -> str:
-    """Return the state of a run that was begun on another machine, and the command that ends it."""
+def _elsewhere(run_on_hosts: RunOnHosts, host_args: Sequence[str]) -> str:
+    """Describe the state of a run that was started on another machine, and the command to run next."""
     state, command, effect = {
-        "rolled back": ("was rolled back", "cleanup", "to delete what it kept"),
+        "rolled back": ("was rolled back", "cleanup", "to delete the data that it kept"),
         "rolling back": ("is being rolled back", "rollback", "to continue"),
-        "finished": ("is finished", "cleanup", "to delete what it kept"),
+        "finished": ("is finished", "cleanup", "to delete the data that it kept"),
     }.get(run_on_hosts.state, ("is unfinished", "resume", "to continue"))
-    return f"{state}; {effect}: {shellwords.requorum(command, run_on_hosts.run, *again)}"
+    return f"{state}; run `{shellwords.requorum(command, run_on_hosts.run, *host_args)}` {effect}"
 
 
 def _steps(row: RunRow) -> str:

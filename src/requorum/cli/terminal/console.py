@@ -1,7 +1,7 @@
-"""The one way from a text to the operator's terminal or log: nothing that hosts and files say can steer it.
+"""Print text to the operator's terminal or log, with untrusted content sanitized.
 
-A member's name, a path, a line of a log may hold anything: escape sequences that hide a line, a line break that forges the
-next one, marks that turn letters around. What cannot be seen is printed as a sign that can.
+Member names, paths and log lines can contain escape sequences, line breaks or bidirectional controls that would hide or
+forge output. Such characters are replaced with visible symbols.
 """
 
 import contextlib
@@ -20,11 +20,11 @@ from requorum import shellwords
 from requorum.cli import log
 from requorum.cli.terminal import host_options, wrapping
 from requorum.cli.terminal.text import SPACES
-from requorum.cli.terminal.text import printable as printable  # the other modules take it from here
+from requorum.cli.terminal.text import printable as printable  # re-exported
 
 
 def escaped(json: str) -> str:
-    """JSON in which every invisible character is written as its number: the same value, harmless on a terminal."""
+    """Escape the non-printable characters in JSON text, so that it is safe on a terminal and keeps its value."""
     return json if json.isascii() and "\x7f" not in json else re.sub(r"[^\x20-\x7e\n]", _number, json)
 
 
@@ -37,11 +37,14 @@ def _number(match: re.Match[str]) -> str:
 
 
 class Screen(Console):
-    """A console on which each string is one line; what has several is given as several, with ``sep="\\n"``. A terminal gets them
-    as :mod:`.wrapping` lays them out. Anywhere else a line is as long as it is: who searches it finds all of it."""
+    """A console that prints each string as one logical line.
+
+    To print several lines, pass several strings with ``sep="\\n"``. Lines are wrapped on a terminal only, so that a
+    search in redirected output finds the whole message.
+    """
 
     def print(self, *objects: Any, soft_wrap: bool | None = None, **how: Any) -> None:
-        """With ``soft_wrap``, lines that begin with four spaces are shell commands, as in a runbook."""
+        """Print sanitized text. With ``soft_wrap``, treat lines indented by four spaces as shell commands."""
         if not all(isinstance(part, str | Text) for part in objects):
             super().print(*objects, soft_wrap=soft_wrap, **how)
             return
@@ -57,14 +60,14 @@ class Screen(Console):
         super().print(*objects, soft_wrap=True, **how)
 
     def item(self, mark: str, text: str | Text) -> None:
-        """Print a text behind a mark; on a terminal its further lines stand below its first."""
+        """Print ``text`` after a label, with a hanging indent on a terminal."""
         line = Text.assemble(mark, text if isinstance(text, Text) else _shown(text))
         if self.is_terminal:
             line = _broken(line, wrapping.message(line.plain, self._columns(), len(mark)))
         super().print(line, soft_wrap=True)
 
     def _columns(self) -> int:
-        """rich takes every dumb terminal to be 80 columns wide."""
+        """Return the terminal width. Measure a dumb terminal directly, because rich assumes that it has 80 columns."""
         if self.is_dumb_terminal:
             with contextlib.suppress(OSError, ValueError):
                 return int(os.environ.get("COLUMNS") or os.get_terminal_size(self.file.fileno()).columns) or self.width
@@ -94,19 +97,19 @@ def _broken(line: Text, rows: Sequence[wrapping.Row]) -> Text:
 
 
 def console(*, err: bool = False) -> Screen:
-    """A console for answers (standard output) or for progress (standard error)."""
+    """Return a console for standard output or, with ``err``, for standard error."""
     stream = sys.stdout if not err else log.Notes() if log.is_json() else sys.stderr
     width = None if stream.isatty() else 200
     return Screen(file=stream, highlight=False, width=width, emoji=False, markup=False)
 
 
 def styled(*parts: str | tuple[str, str]) -> Text:
-    """One line of several parts, each with its style."""
+    """Join plain strings and (text, style) pairs into one sanitized line."""
     return Text.assemble(*(_shown(part) if isinstance(part, str) else (_shown(part[0]), part[1]) for part in parts))
 
 
 def document(text: str) -> None:
-    """Print JSON, YAML or a page. These are UTF-8 in every locale."""
+    """Print a JSON, YAML, Markdown or HTML document as UTF-8, regardless of the locale."""
     if isinstance(sys.stdout, io.TextIOWrapper):
         sys.stdout.reconfigure(encoding="utf-8", errors="backslashreplace")
     sys.stdout.write(text)

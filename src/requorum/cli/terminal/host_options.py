@@ -1,6 +1,7 @@
-"""Repeat the options that named the hosts and the etcd credentials in every suggested command that lacks them.
+"""Add the current host and credential options to every suggested command that lacks them.
 
-Otherwise ``requorum fence --lift`` in a message about ``-i prod.yaml --cluster events`` would fail, or act on another cluster.
+For example, after ``-i prod.yaml --cluster events``, a bare ``requorum fence --lift`` would fail or act on the wrong
+cluster.
 """
 
 from collections.abc import Sequence
@@ -13,26 +14,26 @@ _NEED_HOSTS = {
     *("check", "fence", "harden", "maintain", "member", "on-call"),
     *("plan", "recover", "shutdown", "startup", "status", "survey"),
 }
-"""The commands that name a run are not among these: its plan says where the hosts are."""
+"""The commands that need host options. Commands that take a run get the hosts from its plan instead."""
 _NEED_CREDENTIALS = {*_NEED_HOSTS, "cleanup", "resume", "rollback"}
 _typed: list[str] = []
 
 
 def remember(options: Sequence[str]) -> None:
-    """Set the options of the command that is running, as :func:`requorum.cli.options.again` returns them."""
+    """Store the current command's host and credential arguments, for use in suggested commands."""
     _typed[:] = options
 
 
 def added_to(message: str) -> str:
-    """Return one line of a message with the options after each command that needs them."""
+    """Return a message line with the stored options added to each command that needs them."""
     if not _typed or "requorum " not in message:
         return message
-    for found in reversed(suggestions.find(message)):
-        if found.program != "requorum" or wrapping.is_quoted(message, found.start):
+    for suggestion in reversed(suggestions.find(message)):
+        if suggestion.program != "requorum" or wrapping.is_quoted(message, suggestion.start):
             continue
-        options = message[found.start : found.end].partition(" -- ")[0]
+        options = message[suggestion.start : suggestion.end].partition(" -- ")[0]
         if missing := _missing(options.split()[1:]):
-            end = found.start + len(options)
+            end = suggestion.start + len(options)
             message = f"{message[:end]} {shellwords.join(missing)}{message[end:]}"
     return message
 

@@ -1,8 +1,8 @@
 """Find the commands that a message suggests, so that each can be printed in one piece.
 
-A command ends at a closing backtick, quote or parenthesis, at punctuation, at two spaces, at a comment, or at a word of prose.
-After ``requorum``, a plain lowercase word is prose unless the command needs a value there. Messages whose commands this cannot
-tell from the rest should put them in backticks, or last.
+A command ends at a closing backtick, quote or parenthesis, at punctuation, at two spaces, at a comment, or at a word of
+prose. After ``requorum``, a plain lowercase word counts as prose unless the command expects a value at that position.
+To avoid ambiguity, put commands in backticks or at the end of the message.
 """
 
 import re
@@ -30,7 +30,7 @@ then there these they this to too tries uncordons undoes unless until wants was 
 would
 """
 PROSE = frozenset(_PROSE_WORDS.split())
-"""Words that continue the sentence, wherever they follow a command."""
+"""English words that mark the end of a command inside a sentence."""
 _VALUES = {"--cluster": {"all"}}
 _TOOL_VERBS = {
     "crictl": "images ps pull rm rmi rmp stop",
@@ -60,14 +60,14 @@ class _Word:
     text: str
     end: int
     last: bool
-    """Whether the clause ends with it."""
+    """Whether this word is the last one in its clause."""
 
 
 def find(message: str) -> list[Suggestion]:
     """Return the commands in one line of a message, in order."""
-    found: list[Suggestion] = []
+    commands: list[Suggestion] = []
     for match in _START.finditer(message):
-        if found and match.start() < found[-1].end:
+        if commands and match.start() < commands[-1].end:
             continue
         quoted = message[: match.start()].endswith("'")
         words = list(_clause(message, match.end(), quoted=quoted))
@@ -75,8 +75,8 @@ def find(message: str) -> list[Suggestion]:
         if count and words[count - 1].end < words[-1].end and _enclosed(message, match.start(), words[-1].end):
             count = len(words)
         if count:
-            found.append(Suggestion(match[1], match.start(), words[count - 1].end))
-    return found
+            commands.append(Suggestion(match[1], match.start(), words[count - 1].end))
+    return commands
 
 
 def _enclosed(message: str, start: int, end: int) -> bool:
@@ -98,7 +98,7 @@ def _clause(message: str, position: int, *, quoted: bool) -> Iterator[_Word]:
 
 
 def _other_words(program: str, words: Sequence[_Word]) -> int:
-    """Return how many words belong to another program's command; 0 if the program is only mentioned."""
+    """Return how many words belong to a command other than requorum, or 0 if the text only mentions the program."""
     if not words or not _begins_command(program, words):
         return 0
     for count, word in enumerate(words):
@@ -119,7 +119,7 @@ def _begins_command(program: str, words: Sequence[_Word]) -> bool:
 
 
 def _requorum_words(words: Sequence[_Word]) -> int:
-    """Return how many words belong to a requorum command; 0 if the program is only mentioned."""
+    """Return how many words belong to a requorum command, or 0 if the text only mentions requorum."""
     command: click.Command = cli
     count = positionals = 0
     while count < len(words):

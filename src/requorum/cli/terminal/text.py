@@ -1,4 +1,4 @@
-"""Characters as a terminal shows them. Imports nothing heavy."""
+"""Sanitize, measure and truncate text for a terminal, using only the standard library."""
 
 import unicodedata
 
@@ -7,8 +7,10 @@ SPACES = "\u3000\u00a0"
 
 
 def printable(text: str) -> str:
-    """A text as one line that shows all that is in it: control characters as their pictures (␛ for escape, ␊ for a line
-    break), other invisible ones as �."""
+    """Return ``text`` as one line with its invisible characters made visible.
+
+    Control characters become Unicode control pictures, such as ␛ and ␊. Other invisible characters become �.
+    """
     return text if text.isprintable() else "".join(map(_picture, text))
 
 
@@ -20,7 +22,7 @@ def _picture(char: str) -> str:
 
 
 def width(text: str) -> int:
-    """Return how many columns a printable text takes."""
+    """Return the width of printable text in terminal columns."""
     if text.isascii():
         return len(text)
     return sum(
@@ -29,7 +31,7 @@ def width(text: str) -> int:
 
 
 def cut(text: str, columns: int) -> str:
-    """Return a printable text, shortened with ``...`` if it is wider than ``columns``."""
+    """Truncate printable text with ``...`` if it is wider than ``columns``."""
     text = text.replace(_TAB, " ")
     if width(text) <= columns:
         return text

@@ -1,7 +1,8 @@
-"""Keep a terminal from falling silent: show what the command is waiting for, below everything that it has printed.
+"""Show what a command is waiting for, in temporary status lines below its output.
 
-Every write to standard output or standard error passes through :meth:`Display.writing`, which erases these lines first. They are
-never drawn during a prompt, after an unfinished line, with ``--log-json``, or if standard error is not a terminal.
+Every write to standard output or standard error passes through :meth:`Display.writing`, which erases the status lines
+first. They are never drawn during a prompt, after an unfinished line, with ``--log-json``, or if standard error is not
+a terminal.
 """
 
 import atexit
@@ -19,19 +20,19 @@ from requorum.cli.terminal import text
 from requorum.hosts import activity
 
 QUIET_SECONDS = 2.0
-"""How long a terminal may be silent before the wait is shown."""
+"""The time without output after which the status lines appear."""
 REPEAT_SECONDS = 3.0
-"""How often a terminal that cannot erase gets another line."""
+"""The interval between status updates on a terminal that cannot erase lines."""
 _TICK_SECONDS = 0.125
 _SPINNER = "|/-\\"
 _ERASE, _UP = "\r\x1b[2K", "\x1b[1A"
 
 Rows = Callable[[Mapping[str, str]], Sequence[str]]
-"""Returns the lines of a run's steps, given the action that each host is busy with."""
+"""A callback that returns the status lines of a run's steps, given each host's current action."""
 
 
 class Display:
-    """The transient lines of one terminal. It draws nothing until it is started."""
+    """The temporary status lines of a terminal. Nothing is drawn until :meth:`start` is called."""
 
     def __init__(self) -> None:
         self.rows: Rows | None = None
@@ -44,7 +45,7 @@ class Display:
         self._last_output = self._last_repeat = time.monotonic()
 
     def start(self, fd: int) -> None:
-        """Draw on a terminal until the process exits."""
+        """Start a thread that draws status lines on the terminal ``fd`` until the process exits."""
         self._fd = fd
         self._can_erase = os.environ.get("TERM", "dumb").lower() not in ("", "dumb", "unknown")
         # click reads every answer through one of these two, so no prompt has to know about the display.
@@ -55,7 +56,10 @@ class Display:
 
     @contextlib.contextmanager
     def writing(self, data: bytes, *, terminal: bool) -> Iterator[None]:
-        """Make way for output. That includes a pipe, whose reader may print to the same terminal."""
+        """Erase the status lines, and suspend drawing while the caller writes.
+
+        This also applies to writes to a pipe, because its reader may print to the same terminal.
+        """
         if self._fd is None:
             yield
             return

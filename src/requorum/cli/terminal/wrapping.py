@@ -1,8 +1,8 @@
-"""Break a line for a terminal so that its commands still work when they are copied.
+"""Wrap lines for a terminal so that the commands in them still work when copied.
 
-Lines break only at spaces. A command gets a line of its own, and continues after a backslash if it is wider than the terminal. A
-word that is wider than the terminal continues in the same way after a comma or a quoted space. If it has neither, it is left to
-the terminal, which copies it in one piece.
+Lines break at spaces. Each command gets its own line, with backslash continuations if it is too wide. A word that is
+wider than the terminal is continued after a comma or a quoted space. If it contains neither, the terminal wraps it,
+which keeps it intact when copied.
 """
 
 import re
@@ -12,10 +12,10 @@ from dataclasses import dataclass
 from requorum.cli.terminal import suggestions, text
 
 SCRIPT_INDENT = "    "
-"""What a runbook's shell lines begin with."""
+"""The indentation that marks a runbook line as a shell command."""
 _LABEL = re.compile(r"\s*(?:\$ |[a-z]+: +)")
 _SHELL_LABELS = ("$", "type:")
-"""All that follows one of these is shell."""
+"""Labels that mark the rest of a line as a shell command."""
 _SHELL_WORD = re.compile(r"""(?:'[^']*'|"(?:\\.|[^"\\])*"|\\.|[^\s'"\\])+""", re.DOTALL)
 _CLOSING = {"`": "`", "(": ")", "'": "'"}
 
@@ -24,7 +24,7 @@ Span = tuple[int, int]
 
 @dataclass(frozen=True, slots=True)
 class Row:
-    """One line on the screen: ``before``, the characters from ``start`` to ``end`` of the message, and ``after``."""
+    """One screen row, which consists of ``before + message[start:end] + after``."""
 
     before: str
     start: int
@@ -33,7 +33,7 @@ class Row:
 
 
 def message(line: str, columns: int, mark: int = 0) -> list[Row]:
-    """Lay out prose that may suggest commands. Further rows are indented by the first ``mark`` characters, if given."""
+    """Wrap prose that may contain commands. If ``mark`` is given, align continuation rows with that offset."""
     if text.width(line) <= columns:
         return [Row("", 0, len(line))]
     label = _LABEL.match(line)
@@ -60,7 +60,7 @@ def message(line: str, columns: int, mark: int = 0) -> list[Row]:
 
 
 def script(lines: Sequence[str], columns: int) -> Iterator[list[Row]]:
-    """Lay out each line of a runbook. Indented lines are shell; those of a quoted text that spans lines stay as they are."""
+    """Wrap each line of a runbook. Treat indented lines as shell commands, and leave multi-line strings unchanged."""
     unclosed = ""
     for line in lines:
         if not unclosed and not line.startswith(SCRIPT_INDENT):
@@ -75,12 +75,12 @@ def script(lines: Sequence[str], columns: int) -> Iterator[list[Row]]:
 
 
 def is_quoted(line: str, position: int) -> bool:
-    """Return whether a position of a runbook's line is inside a quoted word."""
+    """Return whether ``position`` in a runbook line is inside shell quotes."""
     return line.startswith(SCRIPT_INDENT) and _end_of_code(line[:position]) is None and _end_of_code(line) is not None
 
 
 def _shell_line(line: str, end: int, columns: int, indent: str, lead: int = 0) -> list[Row]:
-    """Lay out the code up to ``end``, and the comment below it."""
+    """Wrap the command in ``line[:end]``, and put its trailing comment on the rows below."""
     rows = _command(line, (0, end), columns, "", indent, lead)
     if not rows:
         return _prose(line, (0, len(line)), columns, "", line[: len(line) - len(line.lstrip())])
@@ -88,7 +88,7 @@ def _shell_line(line: str, end: int, columns: int, indent: str, lead: int = 0) -
 
 
 def _end_of_code(line: str) -> int | None:
-    """Return where a shell line's last word before any comment ends; None if a quote stays open."""
+    """Return the offset at which a shell line ends, excluding any comment. Return None if a quote is unclosed."""
     end = 0
     for word in _SHELL_WORD.finditer(line):
         if line[end : word.start()].strip():
@@ -100,7 +100,7 @@ def _end_of_code(line: str) -> int | None:
 
 
 def _with_delimiters(line: str, start: int, end: int) -> Span:
-    """Widen a command by the brackets around it and the punctuation after it. Line breaks replace those."""
+    """Extend a command's span over its enclosing delimiters and trailing punctuation, which wrapping omits."""
     while start and _CLOSING.get(line[start - 1]) == line[end : end + 1]:
         start, end = start - 1, end + 1
     if line[end:] in (")", ")."):
@@ -120,7 +120,7 @@ def _prose(line: str, span: Span, columns: int, first: str, indent: str) -> list
 
 
 def _command(line: str, span: Span, columns: int, first: str, indent: str, lead: int = 0) -> list[Row]:
-    """Lay out a command; the first ``lead`` characters of the line are its label."""
+    """Wrap a command with backslash continuations. The first ``lead`` characters of the line are its label."""
     words = _with_values(line, _SHELL_WORD.finditer(line, max(span[0], lead), span[1]), columns - len(indent) - 2)
     if words:
         words[0] = (span[0], words[0][1])
@@ -128,12 +128,12 @@ def _command(line: str, span: Span, columns: int, first: str, indent: str, lead:
     return [part for row in rows for part in _split_word(line, row, columns)]
 
 
-def _with_values(line: str, matches: Iterable[re.Match[str]], room: int) -> list[Span]:
-    """Return the words, each option joined with the next word if both fit in ``room`` columns."""
+def _with_values(line: str, matches: Iterable[re.Match[str]], max_width: int) -> list[Span]:
+    """Return the span of each word, keeping an option with its value if both fit in ``max_width`` columns."""
     words: list[Span] = []
     option = False
     for word in matches:
-        if option and not word[0].startswith("-") and text.width(line[words[-1][0] : word.end()]) <= room:
+        if option and not word[0].startswith("-") and text.width(line[words[-1][0] : word.end()]) <= max_width:
             words[-1], option = (words[-1][0], word.end()), False
         else:
             words.append(word.span())
@@ -142,10 +142,10 @@ def _with_values(line: str, matches: Iterable[re.Match[str]], room: int) -> list
 
 
 def _split_word(line: str, row: Row, columns: int) -> Iterator[Row]:
-    """Continue a row that is still too wide. The rest begins in the first column: the shell must not see a space."""
+    """Split an overlong row inside a word. Do not indent the rest, because the shell would read two words."""
     quote, breaks = "", []
     for token in re.compile(r"\\?.", re.DOTALL).finditer(line, row.start, row.end - 1):
-        char = token[0][-1] if quote == "'" else token[0]  # a backslash escapes nothing there
+        char = token[0][-1] if quote == "'" else token[0]  # a backslash is literal inside single quotes
         if char in ("'", '"') and quote in ("", char):
             quote = "" if quote else char
         elif char == "," or (char == " " and quote):
@@ -160,7 +160,7 @@ def _split_word(line: str, row: Row, columns: int) -> Iterator[Row]:
 
 
 def _fill(line: str, words: Sequence[Span], columns: int, first: str, indent: str, continuation: str) -> list[Row]:
-    """Put as many words on each row as fit, with room for ``continuation`` on all but the last."""
+    """Fill each row with as many words as fit, and end all but the last row with ``continuation``."""
     rows: list[Row] = []
     for start, end in words:
         after = "" if end == words[-1][1] else continuation
