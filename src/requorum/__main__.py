@@ -1,4 +1,4 @@
-"""``python -m requorum``."""
+"""The entry point for ``python -m requorum``."""
 
 from requorum.cli import run
 

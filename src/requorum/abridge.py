@@ -1,4 +1,4 @@
-"""Shorten lists that grow with the cluster, for people. JSON output and stored data keep them whole."""
+"""Shorten long lists of hosts and warnings for display. JSON output and stored data keep the full lists."""
 
 from collections import Counter
 from collections.abc import Iterable, Sequence
@@ -7,7 +7,7 @@ from requorum.reasons import Reason
 
 FIRST = 10
 LAST = 20
-"""Lists of hosts and nodes end with the control plane and etcd, which must stay visible."""
+"""The number of trailing names to show. Control plane and etcd hosts come last and must stay visible."""
 _PER_WORKER = ("certificate-expiring", "host-not-off", "node-not-ready", "nodes-not-drained", "worker-unreachable")
 
 
@@ -19,10 +19,10 @@ def abridged(names: Sequence[str]) -> str:
 
 def abridged_warnings(reasons: Iterable[Reason]) -> list[str]:
     """Return the text of each warning. Of those that occur once per worker, return the first few and a count."""
-    seen = Counter[str]()
+    counts = Counter[str]()
     lines = []
     for reason in reasons:
-        seen[reason.code] += reason.code in _PER_WORKER
-        if seen[reason.code] <= FIRST:
+        counts[reason.code] += reason.code in _PER_WORKER
+        if counts[reason.code] <= FIRST:
             lines.append(reason.text)
-    return [*lines, *(f"{count - FIRST:,} more of the kind {code}" for code, count in seen.items() if count > FIRST)]
+    return [*lines, *(f"{count - FIRST:,} more {code} warnings" for code, count in counts.items() if count > FIRST)]

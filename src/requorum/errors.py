@@ -1,7 +1,11 @@
-"""How requorum ends: one class, one exit code, one line of documentation.
+"""Error classes and exit codes. Each class's docstring is the description of its exit code in the help.
 
-A message says what happened and where; ``hint`` what to do about it; ``changed`` what was and was not changed, when
-anything could have been. ``code`` is the stable name of the cause, for programs.
+An error has these attributes:
+
+- ``message``: what failed, and where.
+- ``hint``: what to do next.
+- ``changed``: what was and was not changed, if anything could have been.
+- ``code``: a stable, machine-readable name for the cause.
 """
 
 from __future__ import annotations
@@ -13,7 +17,7 @@ from requorum.error_codes import ErrorCode
 
 
 class RequorumError(Exception):
-    """failed, nothing changed"""
+    """The command failed; nothing was changed."""
 
     exit_code: ClassVar[int] = 1
     default_code: ClassVar[ErrorCode] = "failed"
@@ -27,21 +31,21 @@ class RequorumError(Exception):
 
 
 class UsageError(RequorumError):
-    """wrong usage: an argument, an option, an inventory or a plan that cannot be read"""
+    """An argument, option, inventory or plan is invalid or unreadable."""
 
     exit_code = 2
     default_code: ClassVar[ErrorCode] = "usage"
 
 
 class Refused(RequorumError):
-    """refused by a safety gate, nothing changed beyond what the message says"""
+    """A safety check refused the operation; nothing was changed unless the message says so."""
 
     exit_code = 4
     default_code: ClassVar[ErrorCode] = "refused"
 
 
 class Unreachable(RequorumError):
-    """hosts unreachable, nothing changed; 4 if a safety gate refuses because of them"""
+    """Hosts are unreachable; nothing was changed. If this fails a safety check, the exit code is 4 instead."""
 
     exit_code = 5
     default_code: ClassVar[ErrorCode] = "unreachable"
@@ -52,21 +56,21 @@ class Unreachable(RequorumError):
 
 
 class NoSource(RequorumError):
-    """no usable source: nothing to rebuild from"""
+    """There is no usable source to rebuild from."""
 
     exit_code = 6
     default_code: ClassVar[ErrorCode] = "no-source"
 
 
 class StoppedMidway(RequorumError):
-    """stopped midway, resumable: the command to type is printed"""
+    """The run stopped partway and can be resumed with the command shown."""
 
     exit_code = 7
     default_code: ClassVar[ErrorCode] = "stopped-midway"
 
 
 class Locked(RequorumError):
-    """locked by another run"""
+    """Another run holds the lock."""
 
     exit_code = 8
     default_code: ClassVar[ErrorCode] = "locked"
@@ -78,17 +82,17 @@ BUG = 70
 INTERRUPTED = 130
 
 OTHER_CODES = {
-    DONE: "done",
-    DONE_WITH_WARNINGS: "done, with warnings",
-    BUG: "a bug in requorum; a report was written to a file",
-    INTERRUPTED: "interrupted before any change",
+    DONE: "The command succeeded.",
+    DONE_WITH_WARNINGS: "The command finished with warnings.",
+    BUG: "An internal error occurred; a bug report was written to a file.",
+    INTERRUPTED: "The command was interrupted before it changed anything.",
 }
 
 
 def exit_codes() -> dict[int, str]:
-    """Every exit code and what it means, in order."""
-    own = [error for error in RequorumError.__subclasses__() if "exit_code" in vars(error)]
-    classes: list[type[RequorumError]] = [RequorumError, *own]
+    """Return the description of each exit code, in numeric order."""
+    subclasses = [error for error in RequorumError.__subclasses__() if "exit_code" in vars(error)]
+    classes: list[type[RequorumError]] = [RequorumError, *subclasses]
     codes = {error.exit_code: (error.__doc__ or "").strip() for error in classes}
     assert len(codes) == len(classes), "two error classes share an exit code"
     return dict(sorted({**OTHER_CODES, **codes}.items()))

@@ -23,11 +23,11 @@ _WIDE_ENCODINGS = {
 
 
 class LimitError(UsageError):
-    """An input exceeds a limit or may be endless. It must not be passed to another reader."""
+    """An input that exceeds a limit or may be unbounded. Callers must not retry it with another parser."""
 
 
 class Malformed(ValueError):
-    """A parser's error, without the file name. ``line`` counts from 1, and is 0 if unknown."""
+    """A parse error without a file name. ``line`` starts at 1, and is 0 if unknown."""
 
     def __init__(self, what: str, line: int = 0) -> None:
         super().__init__(what)
@@ -36,7 +36,7 @@ class Malformed(ValueError):
 
 
 class OverLimit(Malformed):
-    """The parser stopped at a limit."""
+    """A parse error caused by input that exceeds a limit."""
 
 
 @contextlib.contextmanager
@@ -45,18 +45,18 @@ def parsing(path: Path, hint: str = "") -> Iterator[None]:
     try:
         yield
     except Malformed as err:
-        place = f"{path}, line {err.line}" if err.line else str(path)
+        location = f"{path}, line {err.line}" if err.line else str(path)
         if isinstance(err, OverLimit):
-            raise LimitError(f"{place}: {err.what}", hint=LIMITS_HINT) from err
-        raise UsageError(f"{place}: {err.what}", hint=hint) from err
+            raise LimitError(f"{location}: {err.what}", hint=LIMITS_HINT) from err
+        raise UsageError(f"{location}: {err.what}", hint=hint) from err
 
 
 def read(path: Path, max_bytes: int = MAX_BYTES) -> bytes:
-    """Return the content of a regular file; raises UsageError. Devices and oversized files are never opened."""
+    """Return the contents of a regular file, or raise UsageError. Devices and oversized files are never opened."""
     try:
         info = os.stat(path)
         if not stat.S_ISREG(info.st_mode):
-            raise LimitError(f"{path}: not a regular file", hint="save the input to a file, and name that file")
+            raise LimitError(f"{path}: not a regular file", hint="save the input to a regular file, and pass its path")
         if info.st_size <= max_bytes:
             with open(path, "rb", opener=open_regular) as file:
                 raw = file.read(info.st_size + 1) or b""
@@ -75,13 +75,13 @@ def encoding_of(raw: bytes) -> str:
 
 
 def decode(raw: bytes) -> str:
-    """Return the text of a file, without its byte order mark; raises Malformed."""
+    """Decode a file's contents and strip any byte order mark. Raise Malformed if the encoding is invalid."""
     encoding = encoding_of(raw)
     try:
         return raw.decode(encoding).removeprefix("\ufeff")
     except UnicodeDecodeError as err:
         line = raw[: err.start].decode(encoding, "replace").count("\n") + 1
-        raise Malformed(f"not {encoding}; save the file as UTF-8", line) from err
+        raise Malformed(f"not valid {encoding}; save the file as UTF-8", line) from err
 
 
 def check_depth(value: object) -> None:

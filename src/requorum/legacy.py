@@ -1,7 +1,7 @@
-"""Add codes to the JSON that requorum 0.1.0 and 0.2.0 saved. This is the only module that reads our own sentences.
+"""Add reason codes to JSON saved by requorum 0.1.0 and 0.2.0. No other module parses requorum's own messages.
 
-The phrases are those that the two releases wrote. They are frozen: rewording a message must not change them. Text that
-matches none gets the code ``unspecified``, which every decision treats as the worst case.
+The patterns match the text that those releases wrote, so they must not change when a message is reworded. Unmatched
+text gets the code ``unspecified``, which every decision treats as the worst case.
 """
 
 import re
@@ -54,7 +54,7 @@ _LOG_REFUSAL: Patterns = (
 )
 
 _WARNING: Patterns = (
-    # In plans. A group is the subject, which must equal the one that the same warning has today.
+    # In plans. The capture group is the subject, which must match the subject of the current warning.
     ("loss-unproven", r"^that nothing else was lost is not proven: "),
     ("divergent-writes-lost", r"^lost: "),
     ("seen-revision-lost", r"^revision \d+ was served once"),
@@ -170,13 +170,13 @@ _COMPARISON: Patterns = (
 
 
 def upgrade(type_name: str, data: Json) -> Json:
-    """Return the saved fields of one value with the codes that it lacks. ``type_name`` is the name of its class."""
+    """Add any missing codes to the saved fields of an instance of the class named ``type_name``."""
     convert = _CONVERTERS.get(type_name)
     return convert(data) if convert else data
 
 
 def upgrade_result(result: Any) -> Any:
-    """Return the result of a journaled step with the codes that it lacks, also in the proof or decision inside it."""
+    """Add any missing codes to a step result from a journal, and to the objects directly inside it."""
     if not isinstance(result, dict):
         return result
     nested = {name: _warned(value) if isinstance(value, dict) else value for name, value in result.items()}

@@ -1,7 +1,7 @@
 """Warnings with stable codes.
 
-A value that carries warnings has two fields in the same order: ``warnings``, the released tuple of sentences, and
-``warning_reasons``. Set them only with the functions here, which keep the two in step.
+A value with warnings has two parallel tuples: ``warnings`` holds the text, and ``warning_reasons`` adds the codes. Set
+them only through this module, which keeps them in sync.
 """
 
 import dataclasses
@@ -13,7 +13,11 @@ from requorum.warning_codes import WarningCode
 
 @dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
 class Reason:
-    """One warning. ``subject`` is the member, host or cluster that it is about, if any. ``text`` is for people only."""
+    """A warning with a stable code.
+
+    - ``subject``: the member, host or cluster that the warning is about, if any.
+    - ``text``: the message, for display only.
+    """
 
     code: WarningCode
     subject: str = ""
@@ -21,7 +25,7 @@ class Reason:
 
     @property
     def key(self) -> tuple[str, str]:
-        """What identifies the warning when its numbers or its wording change."""
+        """The code and subject, which identify the warning regardless of its text."""
         return self.code, self.subject
 
 
@@ -39,34 +43,37 @@ class Warned(Protocol):
 
 W = TypeVar("W", bound=Warned)
 _NEVER_REPEATED: tuple[WarningCode, ...] = ("quota-freed", "unspecified")
-"""Each of these reports another event, or may do so."""
+"""Codes that are never deduplicated, because each occurrence may report a separate event."""
 
 
 def reasons_of(value: Warned) -> tuple[Reason, ...]:
-    """Return the warnings of ``value``. All are ``unspecified`` if a program or an editor changed only one of the two fields."""
+    """Return the warnings of ``value`` with their codes.
+
+    If ``warnings`` and ``warning_reasons`` differ in length, as after a manual edit, every code is ``unspecified``.
+    """
     if len(value.warning_reasons) == len(value.warnings):
         return value.warning_reasons
     return tuple(Reason(code="unspecified", text=text) for text in value.warnings)
 
 
 def with_warnings(value: W, reasons: Iterable[Reason]) -> W:
-    """Return a copy of ``value`` that has exactly these warnings."""
-    every = tuple(reasons)
-    return dataclasses.replace(value, warnings=texts(every), warning_reasons=every)
+    """Return a copy of ``value`` with its warnings replaced by ``reasons``."""
+    warnings = tuple(reasons)
+    return dataclasses.replace(value, warnings=texts(warnings), warning_reasons=warnings)
 
 
 def add_warnings(value: W, *reasons: Reason) -> W:
-    """Return a copy of ``value`` with these warnings after its own."""
+    """Return a copy of ``value`` with ``reasons`` appended to its warnings."""
     return with_warnings(value, (*reasons_of(value), *reasons))
 
 
 def merged(first: Iterable[Reason], second: Iterable[Reason]) -> tuple[Reason, ...]:
-    """Return the warnings of two looks at one cluster. Where both have the same code and subject, ``second`` is kept."""
+    """Merge two lists of warnings. If both have one with the same code and subject, keep the one in ``second``."""
     later = tuple(second)
     repeated = {reason.key for reason in later if reason.code not in _NEVER_REPEATED}
     return (*(reason for reason in first if reason.key not in repeated), *later)
 
 
 def texts(reasons: Iterable[Reason]) -> tuple[str, ...]:
-    """Return the sentences."""
+    """Return the text of each warning."""
     return tuple(reason.text for reason in reasons)

@@ -1,4 +1,4 @@
-"""Build the shell commands that requorum prints. A name or path stays data when the operator pastes them.
+"""Build the shell commands that requorum prints, with names and paths quoted so that they are safe to paste.
 
 The result is always one line of printable characters, so no output format has to alter it. Commands that requorum runs
 itself use :mod:`shlex` instead, because a host's ``sh`` may lack ``$'...'``.
@@ -15,12 +15,12 @@ from pathlib import PurePath
 from typing import NewType
 
 Line = NewType("Line", str)
-"""A line of a runbook. Only this module makes one, so mypy rejects a line that was formatted by hand."""
+"""A safely quoted runbook line. Only this module creates them, so mypy rejects manually formatted lines."""
 
 
 @dataclass(frozen=True)
 class Syntax:
-    """Text that the shell is meant to interpret. Never make one from a name or a path."""
+    """Shell syntax that must not be quoted. Never create it from a name or a path."""
 
     text: str
 
@@ -37,7 +37,7 @@ def quote(word: str | PurePath) -> str:
 def _octal(text: str) -> str:
     try:
         raw = text.encode("utf-8", "surrogateescape")
-    except UnicodeEncodeError:  # a lone surrogate from JSON, which stands for no byte
+    except UnicodeEncodeError:  # a lone surrogate from JSON that does not represent a byte
         raw = text.encode("utf-8", "surrogatepass")
     return "$'" + "".join(f"\\{byte:03o}" for byte in raw) + "'"
 
@@ -54,7 +54,7 @@ def line(*words: str | PurePath | Syntax, note: str = "") -> Line:
 
 
 def comment(text: str) -> Line:
-    """Return a comment that no character of ``text`` can end."""
+    """Return ``text`` as a shell comment, with line breaks and other non-printable characters escaped."""
     return Line("# " + "".join(char if char.isprintable() else ascii(char)[1:-1] for char in text))
 
 
@@ -69,7 +69,7 @@ def matching(directory: str, pattern: str) -> Syntax:
 
 
 def operands(*names: str) -> tuple[str, ...]:
-    """Return the last arguments of a command, after ``--`` if one of them looks like an option."""
+    """Return positional arguments, preceded by ``--`` if any of them looks like an option."""
     return ("--", *names) if any(name.startswith("-") for name in names) else names
 
 
@@ -79,17 +79,20 @@ def operand(name: str) -> str:
 
 
 def literal_pattern(text: str) -> str:
-    """Return a POSIX extended regular expression that matches ``text``, as pkill needs it."""
+    """Return a POSIX extended regular expression that matches ``text`` literally, for pkill."""
     return re.sub(r"[\\.\[()*+?{|^$]", r"\\\g<0>", text)
 
 
 def requorum(*words: str) -> str:
-    """Return a requorum command. The name for ``member replace`` must be the third word."""
+    """Return a quoted requorum command line. For ``member replace``, the member name must be the third word."""
     if words[:2] == ("member", "replace") and words[2].startswith("-"):
         words = (*words[:2], *words[3:], "--", words[2])
     return join(("requorum", *words))
 
 
 def in_ascii(command: str) -> str:
-    """Rewrite a line of this module for a terminal that lacks its characters. They occur only in single quotes and comments."""
+    """Replace the non-ASCII characters in a command with octal escapes.
+
+    The command must come from this module, which emits such characters only in single quotes and comments.
+    """
     return re.sub(r"[^\x00-\x7f]+", lambda match: f"'{_octal(match[0])}'", command)

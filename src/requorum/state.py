@@ -1,4 +1,4 @@
-"""The operator's state folder: runs, their records, and what was last seen."""
+"""The state directory on the operator's machine, which holds runs, their records and cached names."""
 
 import contextlib
 import hashlib
@@ -9,23 +9,23 @@ from pathlib import Path
 
 
 def state_folder() -> Path:
-    """``REQUORUM_STATE_DIR``, else the user's XDG state folder."""
-    named = os.environ.get("REQUORUM_STATE_DIR")
-    if named:
-        return Path(named)
+    """Return ``REQUORUM_STATE_DIR`` if it is set, or else ``requorum`` in the user's XDG state directory."""
+    override = os.environ.get("REQUORUM_STATE_DIR")
+    if override:
+        return Path(override)
     base = os.environ.get("XDG_STATE_HOME") or Path.home() / ".local" / "state"
     return Path(base) / "requorum"
 
 
 def remember(names: Mapping[str, Sequence[str]]) -> None:
-    """Keep names by their kind, for a shell to complete; nothing else depends on them, so a failure is passed over."""
+    """Cache host, member and source names for shell completion. Ignore write errors, because the cache is optional."""
     with contextlib.suppress(OSError, RuntimeError):
         state_folder().mkdir(mode=0o700, parents=True, exist_ok=True)
         (state_folder() / "names.json").write_text(json.dumps(names))
 
 
 def remembered(kind: str) -> list[str]:
-    """The names of a kind that were kept last."""
+    """Return the cached completion names of one kind, or an empty list if the cache is unreadable."""
     try:
         return [str(name) for name in json.loads((state_folder() / "names.json").read_text())[kind]]
     except (OSError, RuntimeError, ValueError, LookupError, TypeError):
@@ -33,5 +33,5 @@ def remembered(kind: str) -> list[str]:
 
 
 def key_of(*parts: str) -> str:
-    """A file's name for what these words identify, whatever characters they have."""
+    """Return a short hash of ``parts`` that is safe to use as a file name."""
     return hashlib.sha256(json.dumps(parts).encode()).hexdigest()[:16]
