@@ -1,1 +1,1 @@
-"""What is handed to users, built so that the same commit gives the same bytes (docs/releasing.md)."""
+"""Build reproducible release artifacts. See docs/development/releasing.md."""

@@ -1,4 +1,4 @@
-"""What all parts of a build share: its time, its environment, and the pinned dependencies."""
+"""The timestamp, environment and pinned dependencies that all release artifacts share."""
 
 import functools
 import os
@@ -10,19 +10,19 @@ from lab.programs import run
 from lab.rootfs import BUILD_SECONDS
 
 ROOT = Path(__file__).parent.parent
-SUMMARY = "Bring a dead etcd cluster back, with nothing lost that its disks still hold."
+SUMMARY = "Recover a dead etcd cluster without losing anything that is still on disk."
 GLIBC = "2.28"
-"""The oldest that the compiled wheels may ask for: left alone, an installer takes some that want 2.34."""
+"""The oldest supported glibc. Without this limit, the installer picks some wheels that require 2.34."""
 
 
 @functools.cache
 def epoch() -> int:
-    """The time that every file of a build bears: ``SOURCE_DATE_EPOCH``, else the last commit's."""
+    """Return the timestamp for all built files: ``SOURCE_DATE_EPOCH``, or else the time of the last commit."""
     return int(os.environ.get("SOURCE_DATE_EPOCH") or run(["git", "-C", ROOT, "log", "-1", "--format=%ct"]).stdout)
 
 
 def tool(*argv: str | Path, cwd: Path = ROOT, **more: str) -> str:
-    """Run a program of the build, and return its output; raises LabError."""
+    """Run a build tool in a reproducible environment, and return its output. Raise LabError if it fails."""
     env = {name: value for name, value in os.environ.items() if not name.startswith("PYTHON")}
     env["PATH"] = f"{Path(sys.executable).parent}{os.pathsep}{env['PATH']}"
     env |= {"SOURCE_DATE_EPOCH": str(epoch()), "TZ": "UTC", "PYTHONHASHSEED": "0", "PYTHONDONTWRITEBYTECODE": "1"}
@@ -30,11 +30,11 @@ def tool(*argv: str | Path, cwd: Path = ROOT, **more: str) -> str:
 
 
 def install(target: Path, python: str, machine: str, without: tuple[str, ...] = ()) -> None:
-    """Unpack requorum's dependencies into a folder, for a version of Python and a kind of processor."""
+    """Install requorum's dependencies into ``target`` for the given Python version and CPU architecture."""
     target.mkdir(parents=True, exist_ok=True)
-    wanted = target / "requirements.txt"
+    requirements = target / "requirements.txt"
     entries = re.split(r"(?m)^(?=\w)", tool(sys.executable, ROOT / "dev", "lock", "--runtime"))
-    wanted.write_text("".join(entry for entry in entries if entry.partition("==")[0] not in without))
+    requirements.write_text("".join(entry for entry in entries if entry.partition("==")[0] not in without))
     tool(
         *(
             "uv",
@@ -46,19 +46,20 @@ def install(target: Path, python: str, machine: str, without: tuple[str, ...] = 
             "--only-binary=:all:",
             "--link-mode=copy",
         ),
-        *("--python", sys.executable, "--python-version", python, "--target", target, "-r", wanted),
+        *("--python", sys.executable, "--python-version", python, "--target", target, "-r", requirements),
         f"--python-platform={machine}-manylinux_{GLIBC.replace('.', '_')}",
     )
-    remove(target, wanted.name, ".lock", "bin", "*.dist-info/RECORD")  # the last two depend on where this Python lies
+    # bin and RECORD depend on the path of the build's Python, so they are not reproducible.
+    remove(target, requirements.name, ".lock", "bin", "*.dist-info/RECORD")
 
 
 def remove(folder: Path, *patterns: str) -> None:
-    """Remove what matches below a folder of the build."""
+    """Delete everything under ``directory`` that matches one of the glob patterns."""
     run(["rm", "-rf", "--", *(path for pattern in patterns for path in folder.glob(pattern))])
 
 
 def level(tree: Path) -> None:
-    """Give every file the build's time, and a mode that does not depend on the builder's umask."""
+    """Set every file in ``tree`` to the build timestamp and to a mode that does not depend on the umask."""
     for path in (tree, *tree.rglob("*")):
         if not path.is_symlink():
             path.chmod(0o755 if path.stat().st_mode & 0o100 else 0o644)

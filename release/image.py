@@ -1,4 +1,4 @@
-"""An OCI image archive: Debian with an ssh client, and the tree of the packages on top. umoci puts it together."""
+"""Build an OCI image archive with umoci: Debian, an ssh client, and the files of the requorum package."""
 
 import datetime
 from pathlib import Path
@@ -11,26 +11,27 @@ _BASE = (
     *("--variant=essential", "--include=openssh-client"),
     *(f"--dpkgopt=path-exclude={path}" for path in rootfs.LEFT_OUT),
     "--dpkgopt=path-include=/usr/share/doc/*/copyright",
-    '--customize-hook=rm -f "$1"/etc/hostname "$1"/etc/resolv.conf; : >"$1"/etc/apt/sources.list',  # they are the builder's
+    # These files come from the build machine.
+    '--customize-hook=rm -f "$1"/etc/hostname "$1"/etc/resolv.conf; : >"$1"/etc/apt/sources.list',
 )
 _BASE_TIME = "1700000000"
 
 
 def base() -> Path:
-    """The lower layer, made once from Debian's archive as it is then."""
+    """Return the path of the cached base layer, building it from the current Debian archive on first use."""
 
-    def make(folder: Path) -> None:
-        with rootfs.workplace(folder) as work:
-            words = (*_BASE, rootfs.RELEASE, str(work / "base.tar"), debian.archive_address())
-            common.tool("mmdebstrap", "--quiet", *words, SOURCE_DATE_EPOCH=_BASE_TIME)
-            work.rename(folder)
+    def make(directory: Path) -> None:
+        with rootfs.workplace(directory) as work:
+            args = (*_BASE, rootfs.RELEASE, str(work / "base.tar"), debian.archive_address())
+            common.tool("mmdebstrap", "--quiet", *args, SOURCE_DATE_EPOCH=_BASE_TIME)
+            work.rename(directory)
 
     rootfs.install_programs({"mmdebstrap": "mmdebstrap", "umoci": "umoci"})
     return rootfs.kept("image-base", (rootfs.RELEASE, *_BASE), make) / "base.tar"
 
 
 def build(tree: Path, version: str, target: Path) -> None:
-    """Write it. Runs are kept in ``/state``, and an inventory is looked for in ``/work``."""
+    """Write the image to ``target``. The image stores runs in ``/state`` and looks for an inventory in ``/work``."""
     lower, upper, layout = base(), tree.with_name("layer.tar"), tree.with_name("image")
     image = f"--image={layout}:localhost/requorum:{version}"
     _tar(tree, upper)
@@ -52,8 +53,8 @@ def build(tree: Path, version: str, target: Path) -> None:
     _tar(layout, target)
 
 
-def _tar(folder: Path, target: Path) -> None:
-    names = sorted(path.name for path in folder.iterdir())
+def _tar(directory: Path, target: Path) -> None:
+    names = sorted(path.name for path in directory.iterdir())
     common.tool(
         "tar",
         "--format=gnu",
@@ -64,5 +65,5 @@ def _tar(folder: Path, target: Path) -> None:
         "-cf",
         target,
         *names,
-        cwd=folder,
+        cwd=directory,
     )

@@ -1,6 +1,6 @@
-"""What programs may rely on: commands, options, environment variables and the Python API.
+"""Track the public interface: commands, options, environment variables and the Python API.
 
-``./dev run python -m release.interface`` adds today's interface to the released one. Nothing is ever removed from it.
+Run ``./dev run python -m release.interface`` to record the current interface as released. Entries are never removed.
 """
 
 import dataclasses
@@ -20,28 +20,28 @@ from requorum.cli.registry import cli
 
 RELEASED = Path(__file__).with_name("interface.json")
 _MODULES = ("requorum.errors", "requorum.inventory.ansible")
-"""The public modules beside those of ``operations`` and ``reports``."""
+"""The public modules outside the ``operations`` and ``reports`` packages."""
 
 
 class Contract(TypedDict):
-    """What a caller may use, and what it must supply."""
+    """The features that a command or Python object offers, and the arguments that it requires."""
 
     offers: list[str]
     requires: list[str]
 
 
 Interface = dict[str, Contract]
-"""Keyed by a command (``requorum plan``) or a Python name (``requorum.errors:Locked``)."""
+"""Contracts by command (``requorum plan``) or Python name (``requorum.errors:Locked``)."""
 
 
 def released() -> Interface:
-    """Return all that any release has offered."""
+    """Return the combined interface of all releases."""
     interface: Interface = json.loads(RELEASED.read_text())
     return interface
 
 
 def today(known: Interface) -> Interface:
-    """Return today's interface. The Python names in ``known`` are looked up under their old paths."""
+    """Return the current interface. The Python names in ``known`` are looked up under their old paths."""
     interface = {context.command_path: _of_command(context) for context in contexts()}
     for name in {*_public_names(), *(name for name in known if ":" in name)}:
         try:
@@ -138,25 +138,25 @@ def _public_names() -> Iterator[str]:
     for path in (*_MODULES, *modules):
         module = pkgutil.resolve_name(path)
         for name, value in vars(module).items():
-            own = getattr(value, "__module__", "") == path or name in getattr(module, "__all__", ())
-            if own and not name.startswith("_") and (inspect.isclass(value) or inspect.isfunction(value)):
+            exported = getattr(value, "__module__", "") == path or name in getattr(module, "__all__", ())
+            if exported and not name.startswith("_") and (inspect.isclass(value) or inspect.isfunction(value)):
                 yield f"{path}:{name}"
                 if path.startswith(reports.__name__):
                     _collect_types(value, contained)
     yield from (f"{kind.__module__}:{kind.__name__}" for kind in contained)
 
 
-def _collect_types(hint: Any, found: set[type]) -> None:
+def _collect_types(hint: Any, collected: set[type]) -> None:
     parts = list(typing.get_args(hint))
-    if inspect.isclass(hint) and dataclasses.is_dataclass(hint) and hint not in found:
-        found.add(hint)
+    if inspect.isclass(hint) and dataclasses.is_dataclass(hint) and hint not in collected:
+        collected.add(hint)
         parts += typing.get_type_hints(hint).values()
     for part in parts:
-        _collect_types(part, found)
+        _collect_types(part, collected)
 
 
 def record() -> None:
-    """Write today's interface down as released, unless it breaks the released one."""
+    """Record the current interface as released, or exit with an error if it has breaking changes."""
     interface = today(released())
     if breaks := list(broken(released(), interface)):
         raise SystemExit("\n".join(breaks))

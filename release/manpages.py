@@ -1,4 +1,4 @@
-"""Man pages from click's own objects: one for each command, and one for each topic of ``requorum help``."""
+"""Generate a man page for each command and each ``requorum help`` topic."""
 
 import inspect
 import time
@@ -13,26 +13,32 @@ from requorum.cli.registry import COMMANDS, cli
 
 
 def pages() -> Iterator[tuple[str, str]]:
-    """Each page's file name, and its roff."""
+    """Yield the file name and roff source of each man page."""
     root = click.Context(cli, info_name="requorum", help_option_names=["-h", "--help"])
-    more = []
+    extra_lines = []
     for purpose, group in COMMANDS.items():
-        more += [
+        extra_lines += [
             f'.SS "{purpose}"',
-            *_list((f"requorum-{typed.replace(' ', '-')}(1)", does) for typed, (_, does) in group.items()),
+            *_list(
+                (f"requorum-{command_name.replace(' ', '-')}(1)", summary)
+                for command_name, (_, summary) in group.items()
+            ),
         ]
-        for typed, (_, does) in group.items():
-            yield _command(_context(root, typed), does, [])
-    more += [".SH TOPICS", *_list((f"requorum-{name}(7)", about) for name, about in help_topics.TOPICS.items())]
-    yield _command(root, common.SUMMARY, [".SH COMMANDS", *more])
-    for name, about in help_topics.TOPICS.items():
+        for command_name, (_, summary) in group.items():
+            yield _command(_context(root, command_name), summary, [])
+    extra_lines += [
+        ".SH TOPICS",
+        *_list((f"requorum-{name}(7)", summary) for name, summary in help_topics.TOPICS.items()),
+    ]
+    yield _command(root, common.SUMMARY, [".SH COMMANDS", *extra_lines])
+    for name, summary in help_topics.TOPICS.items():
         yield _page(
-            f"requorum-{name}", 7, about, [".SH DESCRIPTION", ".nf", ".in 0", _roff(help_topics.text(name)), ".fi"]
+            f"requorum-{name}", 7, summary, [".SH DESCRIPTION", ".nf", ".in 0", _roff(help_topics.text(name)), ".fi"]
         )
 
 
-def _context(context: click.Context, typed: str) -> click.Context:
-    for word in typed.split():
+def _context(context: click.Context, command_name: str) -> click.Context:
+    for word in command_name.split():
         assert isinstance(context.command, click.Group)
         command = context.command.get_command(context, word)
         assert command is not None
@@ -40,7 +46,7 @@ def _context(context: click.Context, typed: str) -> click.Context:
     return context
 
 
-def _command(context: click.Context, summary: str, more: list[str]) -> tuple[str, str]:
+def _command(context: click.Context, summary: str, extra_lines: list[str]) -> tuple[str, str]:
     command = context.command
     lines = [".SH SYNOPSIS", f".B {context.command_path}", _roff(" ".join(command.collect_usage_pieces(context)))]
     paragraphs = [
@@ -50,7 +56,7 @@ def _command(context: click.Context, summary: str, more: list[str]) -> tuple[str
     options = (
         param.get_help_record(context) for param in command.get_params(context) if isinstance(param, click.Option)
     )
-    lines += [".SH DESCRIPTION", "\n.PP\n".join(paragraphs), ".SH OPTIONS", *_list(filter(None, options)), *more]
+    lines += [".SH DESCRIPTION", "\n.PP\n".join(paragraphs), ".SH OPTIONS", *_list(filter(None, options)), *extra_lines]
     return _page(context.command_path.replace(" ", "-"), 1, summary, lines)
 
 

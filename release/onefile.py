@@ -1,6 +1,7 @@
-"""One file for a bastion without internet: a zip application (shiv) with the wheels of every Python and both processors.
+"""Build the single-file .pyz with shiv, for machines without internet access.
 
-Compiled modules bear the version of their Python in their names, or fit all: the wheels of one processor share one folder.
+It bundles the wheels for every supported Python version and CPU architecture. The wheels for one architecture share a
+directory, because each compiled module either has a version-specific name or uses the stable ABI.
 """
 
 import shutil
@@ -12,7 +13,7 @@ from release import common
 PYTHONS = ("3.11", "3.12", "3.13", "3.14", "3.15")
 MACHINES = ("x86_64", "aarch64")
 NO_WHEEL = {"3.15": ("pyyaml",)}
-"""These versions use the pure-Python modules from an older version's wheel, which are slower."""
+"""Packages that have no wheel for a Python version. It uses the slower pure-Python code from an older wheel."""
 
 _ENTRY = f"""
 import os, sys
@@ -21,7 +22,7 @@ from requorum.cli import run
 def main():
     python, machine = "%d.%d%s" % (*sys.version_info[:2], sys.abiflags), os.uname().machine
     if sys.platform != "linux" or python not in {PYTHONS} or machine not in {MACHINES}:
-        print("this file holds requorum for Python {PYTHONS[0]} to {PYTHONS[-1]} on Linux, x86-64 and arm64; this is",
+        print("this file supports Python {PYTHONS[0]} to {PYTHONS[-1]} on Linux (x86-64 and arm64), but found Python",
               python, "on", sys.platform, machine + "; install the wheel instead", file=sys.stderr)
         sys.exit(2)
     sys.path.insert(0, os.path.join(os.path.dirname(__file__), machine))
@@ -30,7 +31,7 @@ def main():
 
 
 def build(wheel: Path, work: Path, target: Path) -> None:
-    """Write it."""
+    """Write the .pyz to ``target``, using ``work`` for temporary files."""
     site = work / "one-file"
     for machine in MACHINES:
         for python in PYTHONS:
@@ -47,6 +48,9 @@ def build(wheel: Path, work: Path, target: Path) -> None:
 
 
 def _first(source: str, target: str) -> None:
-    """Of two files with one name the older Python's stays: the stable ABI holds forwards only."""
+    """Move a file unless ``target`` exists.
+
+    This keeps the file built for the oldest Python, because the stable ABI is only forward compatible.
+    """
     if not Path(target).exists():
         Path(source).rename(target)

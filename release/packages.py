@@ -1,4 +1,4 @@
-"""The deb and the rpm: one tree with a Python of its own, packed by nfpm. They run no script, so they touch no state."""
+"""Build the deb and rpm with nfpm. They bundle Python and have no install scripts, so they never modify state."""
 
 import gzip
 import json
@@ -10,7 +10,7 @@ from release import common, manpages, runtime
 from release.runtime import PREFIX
 
 _OWN = (PREFIX, "/usr/share/doc/requorum", "/usr/share/requorum")
-"""The folders that belong to the package; all others are shared."""
+"""The directories that the package owns. All others are shared with the system."""
 _ZSH = "usr/share/zsh/vendor-completions/_requorum"
 _COMPLETIONS = {
     "bash": "usr/share/bash-completion/completions/requorum",
@@ -24,12 +24,12 @@ _NEEDS = {
 
 
 def python_in(tree: Path) -> Path:
-    """The interpreter of a tree that was laid out."""
+    """Return the path of the bundled interpreter in a package tree."""
     return Path(f"{tree}{PREFIX}/bin/python3")
 
 
 def lay_out(wheel: Path, tree: Path) -> None:
-    """Make everything as it will lie below ``/``."""
+    """Create the package's files under ``tree``, which represents the root directory of the target system."""
     python, library = python_in(tree), Path(f"{tree}{PREFIX}/lib/python{runtime.VERSION}")
     shutil.copytree(runtime.fetched(), f"{tree}{PREFIX}", symlinks=True)
     common.install(library / "site-packages", runtime.VERSION, "x86_64")
@@ -37,29 +37,31 @@ def lay_out(wheel: Path, tree: Path) -> None:
         archive.extractall(library / "site-packages")
     common.tool(python, "-m", "compileall", "-q", "--invalidation-mode=unchecked-hash", "-s", tree, "-p", "/", library)
     files = {"usr/bin/requorum": f'#!/bin/sh\nexec {PREFIX}/bin/python3 -I -B -m requorum "$@"\n'.encode()}
-    for shell, place in _COMPLETIONS.items():
-        files[place] = common.tool(python, "-m", "requorum", "completion", shell).encode()
+    for shell, destination in _COMPLETIONS.items():
+        files[destination] = common.tool(python, "-m", "requorum", "completion", shell).encode()
     for name, text in manpages.pages():
         files[f"usr/share/man/man{name[-1]}/{name}.gz"] = gzip.compress(text.encode(), mtime=0)
     for path in (*common.ROOT.glob("[RS]E*.md"), common.ROOT / "CHANGELOG.md", *common.ROOT.glob("docs/**/*.*")):
         files[f"usr/share/doc/requorum/{path.relative_to(common.ROOT)}"] = path.read_bytes()
     files["usr/share/doc/requorum/copyright"] = (common.ROOT / "LICENSE").read_bytes()
-    for place, content in files.items():
-        (tree / place).parent.mkdir(parents=True, exist_ok=True)
-        (tree / place).write_bytes(content)
+    for destination, content in files.items():
+        (tree / destination).parent.mkdir(parents=True, exist_ok=True)
+        (tree / destination).write_bytes(content)
     shutil.copytree(common.ROOT / "contrib", tree / "usr/share/requorum")
     (tree / "usr/bin/requorum").chmod(0o755)
     common.level(tree)
 
 
 def pack(tree: Path, kind: str, version: str, folder: Path) -> None:
-    """Write a ``deb`` or an ``rpm`` into a folder, under the name that is usual for it."""
-    contents = [{"src": f"{tree}{own}", "dst": own, "type": "tree"} for own in _OWN]
+    """Package ``tree`` as a ``deb`` or ``rpm`` in ``directory``, with the conventional file name."""
+    contents = [{"src": f"{tree}{owned}", "dst": owned, "type": "tree"} for owned in _OWN]
     for path in sorted(tree.glob("usr/**/*")):
-        place = f"/{path.relative_to(tree)}"
-        if path.is_file() and not place.startswith(_OWN):
-            moved = kind == "rpm" and place == f"/{_ZSH}"
-            contents.append({"src": str(path), "dst": "/usr/share/zsh/site-functions/_requorum" if moved else place})
+        destination = f"/{path.relative_to(tree)}"
+        if path.is_file() and not destination.startswith(_OWN):
+            moved = kind == "rpm" and destination == f"/{_ZSH}"
+            contents.append(
+                {"src": str(path), "dst": "/usr/share/zsh/site-functions/_requorum" if moved else destination}
+            )
     config = {
         "name": "requorum",
         "version": version,

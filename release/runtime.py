@@ -1,4 +1,7 @@
-"""The Python that the deb, the rpm and the image bring along: conda-forge's, which can be moved and asks for an old glibc."""
+"""Fetch the Python that is bundled in the deb, rpm and image.
+
+The conda-forge build is used because it is relocatable and works with old glibc versions.
+"""
 
 import json
 import shutil
@@ -24,32 +27,32 @@ _UNUSED = (
 
 
 def fetched() -> Path:
-    """Its folder in the cache; raises LabError."""
+    """Return the cached directory of the bundled Python, downloading it if needed. Raise LabError on failure."""
     return rootfs.kept("python", (LOCK.read_text(), *_UNUSED), _fetch)
 
 
 def parts() -> list[dict[str, Any]]:
-    """Name, version, build, license and sha256 of each package that it is made of."""
+    """Return the name, version, build, license and sha256 of each conda package in the bundled Python."""
     return list(json.loads((fetched() / "parts.json").read_text()))
 
 
-def _fetch(folder: Path) -> None:
-    with rootfs.workplace(folder) as work:
-        whole, kept, found = work / "whole", work / "kept", []
-        conda.install(whole, PINS, "--no-deps", "--platform", "linux-64", "--relocate-prefix", PREFIX)
-        common.remove(whole, "conda-meta/pip-*", "lib/*/site-packages/*")  # pip comes along unasked
-        for path in sorted(whole.glob("conda-meta/*.json")):
+def _fetch(directory: Path) -> None:
+    with rootfs.workplace(directory) as work:
+        full, trimmed, packages = work / "whole", work / "kept", []
+        conda.install(full, PINS, "--no-deps", "--platform", "linux-64", "--relocate-prefix", PREFIX)
+        common.remove(full, "conda-meta/pip-*", "lib/*/site-packages/*")  # pip is installed despite --no-deps
+        for path in sorted(full.glob("conda-meta/*.json")):
             package = json.loads(path.read_text())
             if PINS.get("{name}={version}={build}".format(**package)) != package["sha256"]:
-                raise LabError(f"{path.stem} is not what {LOCK.name} pins")
-            found.append({key: package[key] for key in ("name", "version", "build", "license", "sha256")})
+                raise LabError(f"{path.stem} does not match the pin in {LOCK.name}")
+            packages.append({key: package[key] for key in ("name", "version", "build", "license", "sha256")})
             for licenses in Path(package["extracted_package_dir"]).glob("info/licenses"):
-                shutil.copytree(licenses, kept / "licenses" / package["name"])
-        for licenses in whole.glob("share/licenses"):
-            shutil.copytree(licenses, kept / "licenses", dirs_exist_ok=True)
-        common.remove(whole, *_UNUSED)
-        (whole / "lib").rename(kept / "lib")
-        (kept / "bin").mkdir()
-        (whole / f"bin/python{VERSION}").rename(kept / "bin/python3")
-        (kept / "parts.json").write_text(json.dumps(found, indent=1))
-        kept.rename(folder)
+                shutil.copytree(licenses, trimmed / "licenses" / package["name"])
+        for licenses in full.glob("share/licenses"):
+            shutil.copytree(licenses, trimmed / "licenses", dirs_exist_ok=True)
+        common.remove(full, *_UNUSED)
+        (full / "lib").rename(trimmed / "lib")
+        (trimmed / "bin").mkdir()
+        (full / f"bin/python{VERSION}").rename(trimmed / "bin/python3")
+        (trimmed / "parts.json").write_text(json.dumps(packages, indent=1))
+        trimmed.rename(directory)

@@ -1,6 +1,6 @@
-"""The shape of all JSON that requorum prints or keeps, and whether one version has broken what another promised.
+"""Describe the JSON that requorum prints or stores, and detect incompatible changes.
 
-``./dev run python -m release.schemas`` writes today's down as those of the last release.
+Run ``./dev run python -m release.schemas`` to record the current schemas as released.
 """
 
 import dataclasses
@@ -26,11 +26,11 @@ from requorum.run.engine import registry
 
 RELEASED = Path(__file__).with_name("schemas.json")
 Shapes = dict[str, dict[str, list[str]]]
-"""The JSON forms of each field of each object. Objects are keyed by schema and field path, so classes can be renamed."""
+"""The JSON types of each object's fields. Objects are keyed by schema and field path, so classes can be renamed."""
 
 
 def today() -> Shapes:
-    """Reports, plans, the results that a journal keeps of each step, and the exit codes."""
+    """Return the current schemas of reports, plans and journaled step results, plus the exit codes."""
     shapes: Shapes = {"exit codes": {str(code): ["int"] for code in errors.exit_codes()}}
     for root in (
         SurveyAndVerdict,
@@ -57,7 +57,7 @@ def today() -> Shapes:
 
 
 def _forms(hint: Any, path: str, shapes: Shapes, parents: tuple[object, ...] = ()) -> list[str]:
-    """Return the JSON forms of ``hint``, and add the objects in it to ``shapes`` under ``path``."""
+    """Return the JSON types that a type hint allows, and add its objects to ``shapes`` under ``path``."""
     origin, args = typing.get_origin(hint), [arg for arg in typing.get_args(hint) if arg is not ...]
     if origin is typing.Literal:
         return [repr(arg) for arg in args]
@@ -89,13 +89,16 @@ def _variant(hints: dict[str, Any]) -> str:
 
 
 def broken(released: Shapes, now: Shapes) -> Iterator[str]:
-    """What a script, or a file that was written before, would stumble over. New words and optional fields are no such thing."""
+    """Yield each schema change that could break a script or a saved file.
+
+    New enum values and new optional fields are compatible.
+    """
     for name, fields in released.items():
         for field, forms in fields.items():
             current = now.get(name, {}).get(field, [])
             added = {form for form in current if form not in (*forms, "optional") and not form.endswith("'")}
             if added or set(forms) - set(current):
-                yield f"{name}: {field} was {forms}, and is {current or 'gone'}"
+                yield f"{name}: {field} was {forms}, and is now {current or 'gone'}"
         for field, forms in now.get(name, {}).items():
             if field not in fields and "optional" not in forms:
                 yield f"{name}: {field} is new, and has no default"
