@@ -21,6 +21,10 @@ if TYPE_CHECKING:
 
 F = TypeVar("F", bound=Callable[..., Any])
 JSONPATH = "jsonpath="
+_EXCLUDE_FROM_RECOVERY = (
+    "Exclude a host from the recovery and change nothing on it. Its disk is still read as evidence. "
+    "Its etcd must be stopped, and a majority of the members must remain."
+)
 
 
 class _Format(click.Choice[str]):
@@ -38,13 +42,14 @@ class _Format(click.Choice[str]):
 def output(*more: str) -> Callable[[F], F]:
     """Return a decorator that adds ``-o``, with the standard formats and ``extra_formats``."""
     formats = ["table", "wide", "json", "yaml", *more, JSONPATH]
+    name_help = " The name format prints only run names (for survey, source IDs)." if "name" in more else ""
     return click.option(
         "-o",
         "--output",
         type=_Format(formats),
         default="table",
         metavar="FORMAT",
-        help=f"The output format: {', '.join(formats)}TEMPLATE (default: table). Progress goes to standard error.",
+        help=f"The output format: {', '.join(formats)}TEMPLATE (default: table).{name_help} Progress goes to standard error.",
     )
 
 
@@ -277,6 +282,7 @@ def snapshots(func: F) -> F:
     return click.option(
         "--snapshot",
         "snapshots",
+        metavar="FILE",
         multiple=True,
         help="A snapshot to consider as a source: a file on this machine, or HOST:/PATH for a host in the "
         "inventory. Can be repeated.",
@@ -307,12 +313,12 @@ def powered_off(func: F) -> F:
     )(func)
 
 
-def without(func: F) -> F:
-    """``--without``."""
+def without(effect: str = _EXCLUDE_FROM_RECOVERY) -> Callable[[F], F]:
+    """Return a decorator that adds ``--without``. ``effect`` describes what the option does in that command."""
     return click.option(
         "--without",
         multiple=True,
         metavar="HOST",
         shell_complete=completion.hosts,
-        help="A host that is gone or not to be touched, or its member's name or ID. Can be repeated.",
-    )(func)
+        help=f"{effect} Accepts a host name, member name or hexadecimal member ID. Can be repeated.",
+    )

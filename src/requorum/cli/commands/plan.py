@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 @options.snapshots
 @options.source
 @options.powered_off
-@options.without
+@options.without()
 @options.seen_revision
 @click.option(
     "--save",

@@ -28,7 +28,7 @@ if TYPE_CHECKING:
 )
 @options.source
 @options.powered_off
-@options.without
+@options.without()
 @options.seen_revision
 @options.explain
 @cli_confirm.options
@@ -109,7 +109,10 @@ def recover(
 @click.command()
 @options.run
 @options.where
-@options.without
+@options.without(
+    "Finish the run without a host, whose member you can replace later. "
+    "Its etcd ports must not respond, and a majority of the members must remain."
+)
 @click.option(
     "--take-over",
     is_flag=True,

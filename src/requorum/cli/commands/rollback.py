@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 @click.command()
 @options.run
 @options.where
-@options.without
+@options.without("Skip a host without contacting it. Rerun the command later to roll that host back.")
 @cli_confirm.options
 @click.option(
     "--discard-writes",

@@ -53,7 +53,7 @@ def runs(run: str, where: HostSelection, output: str) -> None:
 @click.command()
 @click.argument("run", default="", shell_complete=completion.runs)
 @options.where
-@options.without
+@options.without("Skip a host and leave its files in place. Rerun the command later to delete them.")
 @click.option(
     "--all",
     "every",
