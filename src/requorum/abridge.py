@@ -1,10 +1,12 @@
 """Shorten long lists of hosts and warnings for display. JSON output and stored data keep the full lists."""
 
 from collections import Counter
-from collections.abc import Iterable, Sequence
+from collections.abc import Hashable, Iterable, Sequence
+from typing import TypeVar
 
 from requorum.reasons import Reason
 
+K = TypeVar("K", bound=Hashable)
 FIRST = 10
 LAST = 20
 """The number of trailing names to show. Control plane and etcd hosts come last and must stay visible."""
@@ -17,12 +19,43 @@ def abridged(names: Sequence[str]) -> str:
     return ", ".join([*names[:FIRST], f"({hidden:,} more)", *names[-LAST:]] if hidden > 1 else names)
 
 
+def group_subjects(findings: Iterable[tuple[str, K]]) -> list[tuple[str, K]]:
+    """Merge (subject, finding) pairs that have the same finding, joining their subjects with commas."""
+    subjects: dict[K, list[str]] = {}
+    for subject, finding in findings:
+        subjects.setdefault(finding, []).append(subject)
+    return [(", ".join(dict.fromkeys(names)), finding) for finding, names in subjects.items()]
+
+
+def grouped_warnings(reasons: Iterable[Reason]) -> list[str]:
+    """Return the text of each warning, merging those that differ only in the subject that they start with."""
+    groups: dict[Hashable, list[Reason]] = {}
+    for position, reason in enumerate(reasons):
+        rest = reason.text.removeprefix(reason.subject)
+        mergeable = rest != reason.text and rest.startswith((": ", " ", "'s "))
+        groups.setdefault((reason.code, rest) if mergeable else position, []).append(reason)
+    return [_merged_text(group) for group in groups.values()]
+
+
+def _merged_text(group: Sequence[Reason]) -> str:
+    first, *others = dict.fromkeys(reason.subject for reason in group)
+    text = group[0].text
+    if not others:
+        return text
+    if text.startswith(f"{first}: "):
+        return ", ".join([first, *others]) + text.removeprefix(first)
+    return f"{text} (the same applies to {', '.join(others)})"
+
+
 def abridged_warnings(reasons: Iterable[Reason]) -> list[str]:
-    """Return the text of each warning. Of those that occur once per worker, return the first few and a count."""
+    """Return the grouped warnings. For codes that can occur once per worker, keep the first few and count the rest."""
     counts = Counter[str]()
-    lines = []
+    shown = []
     for reason in reasons:
         counts[reason.code] += reason.code in _PER_WORKER
         if counts[reason.code] <= FIRST:
-            lines.append(reason.text)
-    return [*lines, *(f"{count - FIRST:,} more {code} warnings" for code, count in counts.items() if count > FIRST)]
+            shown.append(reason)
+    return [
+        *grouped_warnings(shown),
+        *(f"{count - FIRST:,} more {code} warnings" for code, count in counts.items() if count > FIRST),
+    ]

@@ -81,9 +81,11 @@ def rebuild(
 
 def _print(rebuilt: Rebuilt) -> None:
     """Print the survey, the details of the new snapshot, and its data loss."""
+    from requorum.abridge import grouped_warnings
     from requorum.cli.render import common as render
     from requorum.cli.terminal import console
     from requorum.procedures import authentication
+    from requorum.reasons import reasons_of
     from requorum.verdict.explain.rolled_back import full_loss_text
 
     verdict = rebuilt.judged.verdict
@@ -111,5 +113,5 @@ def _print(rebuilt: Rebuilt) -> None:
         )
     if authentication.user_store(rebuilt.judged.survey, source).enabled:
         screen.print(f"note: {authentication.RESTART_CLIENTS.text}", soft_wrap=True)
-    for warning in rebuilt.report.warnings:
+    for warning in grouped_warnings(reasons_of(rebuilt.report)):
         screen.print(f"warning: {warning}", soft_wrap=True)

@@ -2,6 +2,7 @@
 
 from collections.abc import Sequence
 
+from requorum import labels
 from requorum.cli.render import common as render
 from requorum.cli.terminal import console
 from requorum.inventory.inventory import Accepted
@@ -43,10 +44,10 @@ def ready(report: Ready) -> None:
     if report.seconds:
         screen.item("  time: ", f"about {duration(report.seconds)} for a recovery (estimated from the data size)")
     for disaster, loss in report.losses.items():
-        screen.item("  loss: ", f"{disaster}: {loss}")
+        screen.item("  loss: ", f"{labels.label(labels.LOSS_SCENARIOS, disaster)}: {loss}")
     table = render.table("host", "checks passed")
     for host in report.hosts:
-        table.add_row(host.name, ", ".join(host.passed) or "-")
+        table.add_row(host.name, ", ".join(labels.label(labels.READINESS_CHECKS, name) for name in host.passed) or "-")
     screen.print("", table, "")
     _findings(report.findings, report.accepted)
     screen.print("rerun with `-o html` to get a printable page")

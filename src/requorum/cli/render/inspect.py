@@ -5,6 +5,7 @@ from typing import Any
 
 import msgspec
 
+from requorum import labels
 from requorum.cli.render import common as render
 from requorum.cli.terminal import console
 from requorum.evidence.model import DbEvidence, ReplayResult, Unknown
@@ -117,7 +118,7 @@ def _log_rows(wal: dict[str, Any]) -> list[tuple[str, str]]:
             ", ".join(f"{span['first']}-{span['last']} (term {span['term']})" for span in wal["runs"][-SHOWN:])
             or "none",
         ),
-        ("end of WAL", wal["end"]),
+        ("end of WAL", labels.label(labels.WAL_ENDS, wal["end"])),
     ]
     for reason in wal.get("refusals", ()):
         rows.append(("etcd must not start", reason))

@@ -181,7 +181,7 @@ def maintained(done: Maintenance) -> None:
         console.console().print(console.styled(("the alarm is disarmed, and etcd accepts writes again", "green")))
     if done.snapshot:
         console.say(f"snapshot taken before the maintenance: {done.snapshot}")
-    _remarks(done.warnings)
+    _remarks(abridged_warnings(reasons_of(done)))
 
 
 def _headline(text: str, warnings: Sequence[str]) -> None:

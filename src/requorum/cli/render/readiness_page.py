@@ -5,7 +5,8 @@ from collections.abc import Iterator, Sequence
 
 from markdown_it import MarkdownIt
 
-from requorum import __version__
+from requorum import __version__, labels
+from requorum.abridge import group_subjects
 from requorum.cli import next_command
 from requorum.cli.render.check import READY
 from requorum.cli.terminal import console, wrapping
@@ -65,8 +66,12 @@ def _blocks(report: Ready, host_args: Sequence[str]) -> Iterator[str]:
     yield f"# If etcd is down: {_plain(report.cluster)}"
     yield f"Checked on {report.at[:10]} by {_plain(report.by)} with requorum {__version__}: **{READY[report.state]}**."
     items = [f"A recovery takes about {duration(report.seconds)}."] if report.seconds else []
-    items += [f"Data loss {disaster}: {loss}." for disaster, loss in report.losses.items()]
-    items += [f"{finding.level}: {finding.subject}: {finding.text}" for finding in report.findings]
+    items += [
+        f"Data loss {labels.label(labels.LOSS_SCENARIOS, disaster)}: {loss}."
+        for disaster, loss in report.losses.items()
+    ]
+    findings = group_subjects((finding.subject, (finding.level, finding.text)) for finding in report.findings)
+    items += [f"{level}: {subjects}: {text}" for subjects, (level, text) in findings]
     yield "\n".join(f"- {_plain(item)}" for item in items)
     yield "## What to run"
     yield "Do not delete anything, copy one data dir over another, or start etcd with `--force-new-cluster`."
@@ -109,7 +114,7 @@ def _host_rows(hosts: Sequence[ReadyHost]) -> Iterator[str]:
                 by_value.setdefault(host.facts[fact], []).append(host.name)
         for number, (value, names) in enumerate(by_value.items()):
             host_list = "all" if len(names) == len(hosts) > 1 else ", ".join(names)
-            yield f"| {'' if number else fact} | {_plain(host_list)} | {_plain(value)} |"
+            yield f"| {'' if number else labels.label(labels.HOST_FACTS, fact)} | {_plain(host_list)} | {_plain(value)} |"
 
 
 def _plain(text: str) -> str:

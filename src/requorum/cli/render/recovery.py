@@ -1,6 +1,7 @@
 """Print the plan and the outcome of a recovery or member replacement."""
 
 from requorum import errors
+from requorum.abridge import grouped_warnings
 from requorum.cli import next_command, options
 from requorum.cli.render import common as render
 from requorum.cli.render import power as render_power
@@ -52,7 +53,7 @@ def planned(found: Planned, *, wide: bool = False, explain: bool = False, comman
         screen.print(f"note: {FULL}")
     if plan.without_python:
         screen.print(f"note: {mirrors.note(plan)}", soft_wrap=True)
-    for warning in plan.warnings:
+    for warning in grouped_warnings(reasons_of(plan)):
         screen.print(f"warning: {warning}")
 
 
@@ -69,9 +70,8 @@ def _recovery(report: Recovery, *, wide: bool) -> None:
     screen = console.console()
     render.proof(report.proof, wide=wide)
     shown = reasons_of(report.proof)
-    for reason in reasons_of(report):
-        if reason not in shown:
-            screen.print(f"warning: {reason.text}")
+    for warning in grouped_warnings(reason for reason in reasons_of(report) if reason not in shown):
+        screen.print(f"warning: {warning}")
     replaced = report.verdict == "replace member"
     if report.snapshot is not None:
         description = "from before the replacement" if replaced else "of the recovered cluster"

@@ -3,6 +3,7 @@
 from collections.abc import Sequence
 
 from requorum import shellwords
+from requorum.abridge import group_subjects
 from requorum.cli.terminal import console
 from requorum.reports.runs import Rollback, RollbackPreview
 from requorum.run.history.writes import UNKNOWN, Count
@@ -12,7 +13,8 @@ def done(report: Rollback, again: Sequence[str]) -> None:
     """Print the outcome of a rollback. ``host_args`` are appended to each suggested command."""
     if report.left:
         console.say(f"run {report.run} is rolled back, except on:")
-        console.say(*(f"  {skipped.host}: {skipped.why}" for skipped in report.left))
+        for hosts, reason in group_subjects((skipped.host, skipped.why) for skipped in report.left):
+            console.say(f"  {hosts}: {reason}")
         console.say(
             "to finish the rollback once those hosts are fixed, run:",
             f"  {shellwords.requorum('rollback', report.run, *again)}",
@@ -48,8 +50,8 @@ def preview(report: RollbackPreview) -> None:
         for action in (action for action in report.actions if action.host == host):
             paths = f": {action.source} -> {action.target}" if action.source else ""
             console.say(f"  {action.action:8}{action.what}{paths}")
-    for skipped in report.left:
-        console.say(f"{skipped.host}: would be skipped: {skipped.why}")
+    for hosts, reason in group_subjects((skipped.host, skipped.why) for skipped in report.left):
+        console.say(f"{hosts}: would be skipped: {reason}")
     if report.removed:
         console.say(f"{report.removed} would stay removed, because etcd cannot undo a member's removal")
     if report.set_aside_writes is not None:

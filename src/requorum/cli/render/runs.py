@@ -2,7 +2,7 @@
 
 from collections.abc import Sequence
 
-from requorum import shellwords
+from requorum import labels, shellwords
 from requorum.cli.render import common as render
 from requorum.cli.terminal import console
 from requorum.reports.runs import Cleaned, Cleanup, RunOnHosts, RunRow, Runs
@@ -104,7 +104,9 @@ def _time(stamp: str) -> str:
 
 
 def _state(row: RunRow) -> str:
-    state = f"{row.state}: {', '.join(row.left)} remaining" if row.left else row.state
+    state = labels.label(labels.RUN_STATES, row.state)
+    if row.left:
+        state += f": {', '.join(row.left)} remaining"
     return f"{state}, cleaned up" if row.cleaned_up else state
 
 

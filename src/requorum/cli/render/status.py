@@ -2,6 +2,7 @@
 
 from collections.abc import Sequence
 
+from requorum.abridge import group_subjects
 from requorum.cli.render import common as render
 from requorum.cli.terminal import console
 from requorum.reports.status import Item, Status
@@ -23,8 +24,8 @@ def status(report: Status, *, wide: bool) -> None:
         screen.print(console.styled((f"{group[0].kind}: ", _STYLES.get(group[0].kind, "bold")), _line(group)))
         for path in group[0].paths if wide else ():
             screen.print(f"  {path}", soft_wrap=True)
-    for host in report.unreachable:
-        screen.print(console.styled(("warning: ", "yellow"), f"{host.host}: {host.why}"))
+    for hosts, reason in group_subjects((host.host, host.why) for host in report.unreachable):
+        screen.print(console.styled(("warning: ", "yellow"), f"{hosts}: {reason}"))
 
 
 def unfinished(item: Item) -> str:

@@ -1,0 +1,26 @@
+"""A finding or warning that applies to several members is printed once."""
+
+import pytest
+
+from requorum.abridge import group_subjects, grouped_warnings
+from requorum.reasons import Reason
+
+
+def test_equal_findings_are_merged_in_order() -> None:
+    findings = [("m1", "full"), ("m2", "slow"), ("m3", "full"), ("m1", "full")]
+    assert group_subjects(findings) == [("m1, m3", "full"), ("m2", "slow")]
+
+
+@pytest.mark.parametrize(
+    ("template", "expected"),
+    [
+        ("{0}: powered off", ["m1, m2: powered off"]),
+        ("{0} is off", ["m1 is off (the same applies to m2)"]),
+        ("{0} is off; replace {0}", ["m1 is off; replace m1", "m2 is off; replace m2"]),
+        ("{0}0 is off", ["m10 is off", "m20 is off"]),
+        ("a member is off", ["a member is off", "a member is off"]),
+    ],
+)
+def test_warnings_merge_only_if_they_differ_in_the_leading_subject(template: str, expected: list[str]) -> None:
+    reasons = [Reason(code="member-off", subject=name, text=template.format(name)) for name in ("m1", "m2")]
+    assert grouped_warnings(reasons) == expected
