@@ -1,15 +1,16 @@
-"""The newest state that the surveyed disks still show, and how many writes a choice loses against it.
+"""Find the newest state on the surveyed disks, and count the writes that a source loses relative to it.
 
-How a loss is counted: the highest log on any disk, by (term, index), is what raft would go on from; it leads to the
-newest state. A source shares that history up to some entry (Log Matching: two logs with the same term at an index are
-the same up to it). It loses the writes behind: as many as the revisions that lie between, where a db with its log
-unbroken tells, and one for every entry beyond that may be a write or that nobody can read. That is exact when nothing
-is in doubt; else it is a bound, with the reason.
+Raft would continue from the most up-to-date WAL by (term, index), so that WAL defines the newest state. A source
+matches it up to some entry (Log Matching: two logs with the same term at an index are identical up to that index), and
+loses the writes after that entry.
 
-Why nothing else can be lost: an acknowledged write is in the logs of a majority of voters, so it is in at least one log
-out of any majority that was read to its end. Without such a majority the loss is counted all the same, and called
-unproven; then what a deposed leader's log holds on its own counts as well, as nothing shows that it was never acknowledged.
-Where another log tells another history, what that holds behind the fork is lost with this one.
+As far as a WAL can be replayed onto a db, the loss is the difference in revisions. Each later entry counts as one write
+if it may be a write or is unreadable. If anything is in doubt, the count is an upper bound and comes with the reason.
+Writes made on another timeline after the fork point are added to it.
+
+Every acknowledged write is in the WALs of a majority of voters. If a majority of the WALs were read to the end, no
+other write can therefore be lost. Otherwise the loss is reported as unproven. It then also includes the entries that
+only a deposed leader has, because they may have been acknowledged.
 """
 
 from dataclasses import dataclass, replace
@@ -37,9 +38,10 @@ from requorum.verdict.model import Loss
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Point:
-    """A state that is known: the store's revision after an entry, and what makes it doubtful.
+    """The revision of the store after the entry at ``index`` was applied.
 
-    With ``doubts``, ``revision`` is an upper bound and ``least`` a lower bound.
+    ``doubts`` lists the reasons why the revision is not exact. If there are any, ``revision`` is an upper bound and
+    ``min_revision`` is a lower bound.
     """
 
     index: int
@@ -50,17 +52,24 @@ class Point:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class LossBaseline:
-    """The newest state that the surveyed disks still show.
+    """The newest state on the surveyed disks, against which every loss is counted.
 
-    ``log`` is the highest log (None when no log is left), ``last`` the last entry that is known to have been in it,
-    ``point`` the furthest known state of its history, ``extra`` entries at the ends of other logs that nobody can read:
-    they may be of a later term. ``aside`` is what other histories hold, ``beside`` what lies in a folder beside a data dir,
-    ``strangers`` what members wrote as another cluster's: since this one stopped, or at all where nothing proves that this one's
-    writes are all there.
-    ``unproven``: why something else may be on disks that were not read; ``apart``: why some disk may hold acknowledged writes
-    that nothing else has, and no log of these tells how many. ``cut``: the revision of a db whose log etcd's own repair has cut
-    off before it, with that in words; 0 for none. ``rebuild``: the members' records of the rebuild that made this cluster.
-    ``maybe_denied``: how many of the revisions up to ``point`` may not exist, because authentication may have denied them.
+    - ``wal``: the most up-to-date WAL, or None if no WAL is left.
+    - ``last_index``: the last entry known to have existed on this timeline.
+    - ``state``: the latest state of this timeline whose revision is known or bounded.
+    - ``unreadable_tails``: unreadable entries at the ends of other WALs. They may be from a later term.
+    - ``other_wals``: the remaining WALs of this timeline.
+    - ``unproven``: why there may be acknowledged writes that no surveyed disk shows.
+    - ``other_timelines``: the writes on other timelines.
+    - ``leftover_dirs``: the writes in leftover directories.
+    - ``non_members``: the writes on disks of other clusters and of removed members. If the loss is proven, only the
+      clusters that preceded or succeeded this one are included.
+    - ``unbounded``: why a disk may be the only one with an unknown number of acknowledged writes.
+    - ``ahead_of_repair``: the revision of a db that is ahead because etcd's repair truncated its WAL, and the resulting
+      doubt. It is (0, None) if there is no such db.
+    - ``rebuild``: the members' records of the rebuild that created this cluster.
+    - ``maybe_denied``: how many revisions up to ``state`` may not exist, because authentication may have denied the
+      writes.
     """
 
     log: LogEvidence | None
@@ -79,30 +88,34 @@ class LossBaseline:
 
     @property
     def reached(self) -> int:
-        """The revision to compare outside evidence with: denied writes must not hide that it is ahead."""
+        """The newest revision, excluding writes that authentication may have denied.
+
+        Snapshots and observed revisions are compared with this value, so that denied writes cannot hide that they are
+        ahead.
+        """
         return self.point.revision - self.maybe_denied
 
     @property
     def doubted(self) -> Doubt | None:
-        """Why a loss is not proven; None where it is."""
+        """The reason why the loss is unproven, or None if it is proven."""
         return self.unproven or self.apart
 
     @property
     def held(self) -> tuple[DivergentWrites, ...]:
-        """All that is held aside of the history that is followed."""
+        """All writes that exist only outside this timeline."""
         return (*self.aside, *self.beside, *self.strangers)
 
 
-def newest_of(survey: Survey, cluster: ClusterView, together: tuple[MergedLog, ...]) -> LossBaseline:
-    """Compute it from the members that count, and from what lies beside any member's data dir."""
-    forks, members, compared, untied = survey.forks, survey.members, survey.compared, survey.untied
-    logs = tuple(member.wal for member in cluster.counted if member.wal)
-    highest = cluster.head.wal if cluster.head is not None and cluster.head.wal else None
-    why = proof_gaps.unproven(cluster, forks) or force_new_cluster.unproven(cluster, members)
-    blank = LossBaseline(
-        log=highest, last=0, point=Point(index=0, revision=0, doubts=()), extra=(), others=(), unproven=None
+def newest_of(survey: Survey, cluster: ClusterView, merged_wals: tuple[MergedLog, ...]) -> LossBaseline:
+    """Compute the loss baseline from the cluster's members and from the leftover directories of all surveyed members."""
+    forks, members, compared, disjoint = survey.forks, survey.members, survey.compared, survey.untied
+    wals = tuple(member.wal for member in cluster.counted if member.wal)
+    head_wal = cluster.head.wal if cluster.head is not None and cluster.head.wal else None
+    unproven = proof_gaps.unproven(cluster, forks) or force_new_cluster.unproven(cluster, members)
+    empty_baseline = LossBaseline(
+        log=head_wal, last=0, point=Point(index=0, revision=0, doubts=()), extra=(), others=(), unproven=None
     )
-    states = [(blank.point, False)]  # with whether some record of the db was altered
+    states = [(empty_baseline.point, False)]  # (state, whether it relies on a db with an altered record)
     for member in cluster.counted:
         if member.readable_db is None or not member.readable_db.sound or member.name in cluster.diverged:
             continue
@@ -111,67 +124,67 @@ def newest_of(survey: Survey, cluster: ClusterView, together: tuple[MergedLog, .
             (Point(index=member.readable_db.applied_index, revision=member.readable_db.revision, doubts=()), altered)
         )
         if member.replay:
-            to = shared_to(member, blank, member.replay.to_index)
-            states.append((point_on(member.replay, member.readable_db, to), altered))
-    for merged in together:
-        if all(piece.proven for piece in merged.pieces):
-            tail = merged.tail
-            least = tail.revision - count(tail.writes)
-            point = Point(index=tail.to_index, revision=tail.revision, doubts=tail.doubts, least=least)
+            shared_index = shared_to(member, empty_baseline, member.replay.to_index)
+            states.append((point_on(member.replay, member.readable_db, shared_index), altered))
+    for merged in merged_wals:
+        if all(wal_slice.proven for wal_slice in merged.pieces):
+            replay = merged.tail
+            least = replay.revision - count(replay.writes)
+            point = Point(index=replay.to_index, revision=replay.revision, doubts=replay.doubts, least=least)
             states.append((point, merged.base in cluster.db_checks.altered))
     best, _ = max(states, key=lambda state: (state[0].index, not state[0].doubts, not state[1], state[0].revision))
     with_auth = survey.verified and any(map(_has_auth, cluster.counted))
-    told = max(
+    trusted_revision = max(
         point.least if with_auth and point.doubts else point.revision for point, altered in states if not altered
     )
-    known = [log.commit for log in logs]
-    known += [known_commit(member) for member in cluster.counted if member.name not in cluster.diverged]
-    known += [divergent_writes.index_counted(member, cluster) for member in cluster.counted]
-    last = max([*known, best.index, highest.last_index if highest else 0])
-    if highest:
-        last = max([last, *(run.last for run in highest.unreadable)])
-    beyond = [run for log in logs for run in within(log.unreadable, log.last_index + 1, 1 << 62)]
-    committed, who = proof_gaps.own_words(cluster, "index")
-    back: Doubt | None = None
-    if highest and committed > last:
-        why = back = Reason(
+    commit_indexes = [wal.commit for wal in wals]
+    commit_indexes += [known_commit(member) for member in cluster.counted if member.name not in cluster.diverged]
+    commit_indexes += [divergent_writes.index_counted(member, cluster) for member in cluster.counted]
+    last = max([*commit_indexes, best.index, head_wal.last_index if head_wal else 0])
+    if head_wal:
+        last = max([last, *(entries.last for entries in head_wal.unreadable)])
+    unreadable_tails = [entries for wal in wals for entries in within(wal.unreadable, wal.last_index + 1, 1 << 62)]
+    committed, origin = proof_gaps.own_words(cluster, "index")
+    rolled_back: Doubt | None = None
+    if head_wal and committed > last:
+        unproven = rolled_back = Reason(
             "commit-ahead",
-            f"{who} says that entry {committed} was committed, and the disks end at {last}: since then they went back in time, "
-            f"or lost their tails",
+            f"the disks were rolled back or lost their last entries: they end at entry {last}, but {origin} shows "
+            f"that entry {committed} was committed",
         )
-    back = back or proof_gaps.before_its_commit(cluster, best.index)
-    cut = proof_gaps.behind_a_cut(cluster, told)
-    why = why or cut[1]
-    strange = (
+    rolled_back = rolled_back or proof_gaps.before_its_commit(cluster, best.index)
+    ahead_of_repair = proof_gaps.behind_a_cut(cluster, trusted_revision)
+    unproven = unproven or ahead_of_repair[1]
+    candidates = (
         members
-        if why
-        else (*divergent_writes.later(cluster, members), *divergent_writes.earlier(cluster, members, untied))
+        if unproven
+        else (*divergent_writes.later(cluster, members), *divergent_writes.earlier(cluster, members, disjoint))
     )
-    newest = LossBaseline(
-        log=highest,
+    baseline = LossBaseline(
+        log=head_wal,
         last=last,
         point=best,
-        extra=minus(beyond, [IndexRange(first=0, last=last)]) if highest else (),
-        others=tuple(log for log in logs if log is not highest),
-        unproven=why,
-        apart=cluster.apart or divergent_writes.unread(cluster, forks, members) or back,
-        aside=divergent_writes.histories(cluster, forks, (*compared, *untied), deposed=bool(why)),
+        extra=minus(unreadable_tails, [IndexRange(first=0, last=last)]) if head_wal else (),
+        others=tuple(wal for wal in wals if wal is not head_wal),
+        unproven=unproven,
+        apart=cluster.apart or divergent_writes.unread(cluster, forks, members) or rolled_back,
+        aside=divergent_writes.histories(cluster, forks, (*compared, *disjoint), deposed=bool(unproven)),
         beside=divergent_writes.beside(cluster, last, survey),
         strangers=(
-            *divergent_writes.strangers(cluster, strange, (*compared, *untied)),
-            *(divergent_writes.gone(cluster, compared) if why else ()),
+            *divergent_writes.strangers(cluster, candidates, (*compared, *disjoint)),
+            *(divergent_writes.gone(cluster, compared) if unproven else ()),
         ),
-        cut=cut,
+        cut=ahead_of_repair,
         rebuild=revision_bumps.of_cluster(members, cluster.cluster_id),
-        maybe_denied=max(best.revision - told, 0) if with_auth and best.doubts else 0,
+        maybe_denied=max(best.revision - trusted_revision, 0) if with_auth and best.doubts else 0,
     )
-    reach = newest.reached + behind(newest, best.index)[0]
-    if not why and (ahead := proof_gaps.removed_member_ahead(cluster, reach)):
-        newest = replace(
-            newest, unproven=ahead, strangers=(*newest.strangers, *divergent_writes.gone(cluster, compared))
+    max_revision = baseline.reached + behind(baseline, best.index)[0]
+    if not unproven and (ahead := proof_gaps.removed_member_ahead(cluster, max_revision)):
+        baseline = replace(
+            baseline, unproven=ahead, strangers=(*baseline.strangers, *divergent_writes.gone(cluster, compared))
         )
-    apart = newest.apart or proof_gaps.beyond_the_logs(cluster, last, reach)
-    return replace(newest, apart=apart or proof_gaps.before_a_restore(cluster, members, reach))
+    unbounded = baseline.apart or proof_gaps.beyond_the_logs(cluster, last, max_revision)
+    return replace(baseline, apart=unbounded or proof_gaps.before_a_restore(cluster, members, max_revision))
 
 
 def _has_auth(member: MemberEvidence) -> bool:
@@ -180,7 +193,7 @@ def _has_auth(member: MemberEvidence) -> bool:
 
 
 def point_on(tail: ReplayResult, db: DbEvidence, index: int) -> Point:
-    """The state after an entry of a tail."""
+    """Return the state of ``db`` after replaying up to entry ``index``, or to the end of the replay if that is earlier."""
     if index >= tail.to_index:
         return Point(index=tail.to_index, revision=tail.revision, doubts=tail.doubts, least=db.revision)
     return Point(
@@ -189,98 +202,105 @@ def point_on(tail: ReplayResult, db: DbEvidence, index: int) -> Point:
 
 
 def shared_to(member: MemberEvidence, newest: LossBaseline, to_index: int) -> int:
-    """The last entry, up to ``to_index``, that a member's own history shares with the highest log.
+    """Return the last index, at most ``to_index``, up to which the member's WAL matches the most up-to-date WAL.
 
-    Two logs with the same term at an index are the same up to it. Where they then contradict each other, or this one
-    goes on where the highest one has ended, everything behind that index is its own.
+    If the two disagree on a term, or the member's WAL is longer, this is the last index at which both have the same
+    term.
     """
-    own, highest = member.log, newest.log
-    if highest is None or own is highest or not isinstance(own, LogEvidence):
+    wal, head_wal = member.log, newest.log
+    if head_wal is None or wal is head_wal or not isinstance(wal, LogEvidence):
         return to_index
-    same = 0
-    contradicts = to_index > highest.last_index and to_index > max((run.last for run in highest.unreadable), default=0)
-    for run in own.runs:
-        for other in highest.runs:
-            first, last = max(run.first, other.first), min(run.last, other.last, to_index)
+    last_match = 0
+    contradicts = to_index > head_wal.last_index and to_index > max(
+        (entries.last for entries in head_wal.unreadable), default=0
+    )
+    for entries in wal.runs:
+        for other in head_wal.runs:
+            first, last = max(entries.first, other.first), min(entries.last, other.last, to_index)
             if first <= last:
-                same = last if run.term == other.term else same
-                contradicts = contradicts or run.term != other.term
-    return same if contradicts else to_index
+                last_match = last if entries.term == other.term else last_match
+                contradicts = contradicts or entries.term != other.term
+    return last_match if contradicts else to_index
 
 
 def behind(newest: LossBaseline, index: int) -> tuple[int, tuple[str, ...]]:
-    """How many entries behind ``index``, up to the last known one, may be writes; and why that is no exact count."""
-    wanted = within([IndexRange(first=index + 1, last=newest.last)], 0, newest.last)
-    if newest.log is None or not (wanted or newest.extra):
-        return count(wanted), ()
-    whole: IndexSet = ()
-    harmless: IndexSet = ()
-    for log in (newest.log, *newest.others):
-        here: IndexSet = tuple(IndexRange(first=run.first, last=run.last) for run in log.runs)
-        if log is not newest.log:
-            here = _agreeing(log, newest.log)
-        whole = union(whole, here)
-        told = within(here, log.classified_above + 1, newest.last)
-        harmless = union(harmless, minus(told, log.possible_writes))
-    maybe = minus(wanted, harmless)
-    unreadable = count(minus(wanted, whole)) + count(newest.extra)
+    """Return an upper bound on the writes after entry ``index``, and the reasons why the count is not exact."""
+    later_entries = within([IndexRange(first=index + 1, last=newest.last)], 0, newest.last)
+    if newest.log is None or not (later_entries or newest.extra):
+        return count(later_entries), ()
+    intact: IndexSet = ()
+    non_writes: IndexSet = ()
+    for wal in (newest.log, *newest.others):
+        usable: IndexSet = tuple(IndexRange(first=entries.first, last=entries.last) for entries in wal.runs)
+        if wal is not newest.log:
+            usable = _agreeing(wal, newest.log)
+        intact = union(intact, usable)
+        classified = within(usable, wal.classified_above + 1, newest.last)
+        non_writes = union(non_writes, minus(classified, wal.possible_writes))
+    possible_writes = minus(later_entries, non_writes)
+    unreadable = count(minus(later_entries, intact)) + count(newest.extra)
     reasons = []
     if unreadable:
-        reasons.append(f"{unreadable} entries cannot be read on any disk: each is counted as one write")
-    if count(maybe) > count(minus(wanted, whole)):
-        reasons.append("writes behind a damaged entry: guards, deletes and leases may make it less")
-    return count(maybe) + count(newest.extra), tuple(reasons)
+        reasons.append(f"{unreadable} entries are unreadable on every disk and count as one write each")
+    if count(possible_writes) > count(minus(later_entries, intact)):
+        reasons.append(
+            "the count after a damaged entry is an upper bound: some transactions, deletes and lease operations "
+            "may not have added a revision"
+        )
+    return count(possible_writes) + count(newest.extra), tuple(reasons)
 
 
-def _agreeing(log: LogEvidence, highest: LogEvidence) -> IndexSet:
-    """The whole entries of a log that the highest log does not contradict."""
-    out: IndexSet = ()
-    for run in log.runs:
+def _agreeing(log: LogEvidence, head_wal: LogEvidence) -> IndexSet:
+    """Return the intact entries of ``wal``, except those for which ``head_wal`` has a different term."""
+    matching: IndexSet = ()
+    for entries in log.runs:
         contradicted = [
-            IndexRange(first=other.first, last=other.last) for other in highest.runs if other.term != run.term
+            IndexRange(first=other.first, last=other.last) for other in head_wal.runs if other.term != entries.term
         ]
-        out = union(out, minus([IndexRange(first=run.first, last=run.last)], contradicted))
-    return out
+        matching = union(matching, minus([IndexRange(first=entries.first, last=entries.last)], contradicted))
+    return matching
 
 
 def loss_of(source: Point, shared: int, newest: LossBaseline) -> Loss:
-    """What a source loses that stands at ``source``, and shares the newest history up to the entry ``shared``."""
+    """Return the loss of a source that is in state ``source`` and matches the baseline up to entry ``shared_index``."""
     if newest.log is None:
-        why_not = "no log is left to tell what was written after a db was last saved"
+        text = "no WAL is left to show what was written after the dbs were last saved"
         return (
-            Loss(at_most=0, exact=False, why=(), unproven="")
-            .doubted(newest.doubted)
-            .unbounded(Reason("no-wal", why_not))
+            Loss(at_most=0, exact=False, why=(), unproven="").doubted(newest.doubted).unbounded(Reason("no-wal", text))
         )
-    why: tuple[str, ...] = source.doubts
+    caveats: tuple[str, ...] = source.doubts
     lost = 0
-    reached = shared
+    counted_to = shared
     if newest.point.index > shared:
-        lost, reached = newest.point.revision - source.revision, newest.point.index
-        why += newest.point.doubts
-        if source.doubts:  # subtracting an upper bound would hide as many lost writes as etcd has refused
-            entries = behind(newest, shared)[0] - behind(newest, reached)[0]
+        lost, counted_to = newest.point.revision - source.revision, newest.point.index
+        caveats += newest.point.doubts
+        if source.doubts:  # subtracting an upper bound would undercount by the writes that etcd rejected
+            entries = behind(newest, shared)[0] - behind(newest, counted_to)[0]
             lost = max(lost, min(entries, newest.point.revision - source.least))
         if lost < 0:
-            lost, reached = 0, shared
+            lost, counted_to = 0, shared
     elif newest.point.index == source.index and newest.reached > source.revision:
-        lost = (
-            newest.point.revision - source.revision
-        )  # one of the two was restored from something that the other lacks
+        # Same index, different revisions: one of the two was restored from data that the other lacks.
+        lost = newest.point.revision - source.revision
     if lost:
         span, lost = (
             lost,
             revision_bumps.writes_between(newest.point.revision - lost, newest.point.revision, newest.rebuild),
         )
         if lost < span:
-            why += ("the cluster's revision was bumped since: the skipped revisions are not counted",)
-        if lost > newest.point.index or revision_bumps.may_include_bump(lost):  # an entry makes at most one revision
-            why += ("counted by revisions, which include any revision bump that no kept run records",)
-    beyond, reasons = behind(newest, reached)
-    lost += beyond
-    for aside in newest.held:
-        if aside.writes:
-            lost += aside.writes
-            reasons += (aside.text,)
-    why = tuple(dict.fromkeys((*why, *reasons)))
-    return Loss(at_most=lost, exact=not why and not beyond, why=why, unproven="").doubted(newest.doubted)
+            caveats += ("revisions skipped by a later revision bump are not counted as writes",)
+        if lost > newest.point.index or revision_bumps.may_include_bump(lost):  # an entry adds at most one revision
+            caveats += (
+                (
+                    "the count is a difference in revisions, so it includes any revision bump that requorum has no "
+                    "record of"
+                ),
+            )
+    later_writes, reasons = behind(newest, counted_to)
+    lost += later_writes
+    for divergent in newest.held:
+        if divergent.writes:
+            lost += divergent.writes
+            reasons += (divergent.text,)
+    caveats = tuple(dict.fromkeys((*caveats, *reasons)))
+    return Loss(at_most=lost, exact=not caveats and not later_writes, why=caveats, unproven="").doubted(newest.doubted)

@@ -1,12 +1,12 @@
-"""The loss, computed a second time: by other means than the ranking, and with none of its code.
+"""Compute the loss a second time, with a different method and none of the code of the first computation.
 
-The ranking follows one history and counts what lies behind a source on it. This goes the other way: it takes every whole
-entry that any disk holds, and asks of each whether the choice has it. What it has not must be in the loss that was promised,
-or have been replaced by right: by an entry of a later term, of a log that goes on, and below nothing that is known to be
-committed where it stands. The records of the dbs are held against the promised revision in the same way.
+The first computation follows one timeline and counts the writes that come after a source. This one takes every intact
+entry on any disk and checks whether the chosen recovery includes it. A missing entry must either fit within the stated
+loss or be superseded: the log continued without it in a later term, and its own WAL does not mark it as committed. The
+records of the dbs are checked against the stated revision in the same way.
 
-A snapshot's index may be from another incarnation of the cluster, so it is compared by revision: it lacks what a db holds after
-the last revision that they share, and every entry which that db lacks.
+A snapshot's index may be from another incarnation of the cluster, so snapshots are compared by revision. A snapshot
+lacks a db's writes after their last shared revision, plus every entry that the db itself lacks.
 """
 
 from bisect import bisect_left, bisect_right
@@ -21,7 +21,11 @@ _Span = tuple[int, int]
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class _Choice:
-    """What a choice holds: entries, as (first, last, term), above ``floor``; below it what the db of ``base`` holds."""
+    """The data that a proposed recovery would keep.
+
+    The db of member ``base`` covers the entries up to index ``floor``. ``spans`` lists the later entries as (first,
+    last, term). ``at_most`` is the loss that the first computation stated.
+    """
 
     name: str
     cluster: int
@@ -33,7 +37,7 @@ class _Choice:
 
     @property
     def end(self) -> int:
-        """The last entry."""
+        """The index of the last entry."""
         return max([self.floor, *(last for _, last, _ in self.spans)])
 
     @property
@@ -42,20 +46,20 @@ class _Choice:
         return max(self.spans, key=lambda span: span[1], default=(0, 0, 0))[2]
 
     def term(self, index: int) -> int:
-        """The term of an entry, 0 where it is not told."""
+        """Return the term of entry ``index``, or 0 if no span contains it."""
         return next((term for first, last, term in self.spans if first <= index <= last), 0)
 
 
 def audit_source(survey: Survey, source: Source, cluster: int = 0) -> str:
-    """What a source lacks beyond the loss that it was called with; empty when the two computations agree.
+    """Describe how a source loses more than its stated loss. Return an empty string if the two computations agree.
 
-    A snapshot has no cluster ID, so ``cluster`` names the cluster whose disks it is compared with; 0 means all disks.
+    A snapshot has no cluster ID, so ``cluster`` selects the disks to compare it with. 0 selects all disks.
     """
     return _audited(survey, source, cluster)[1]
 
 
 def missed(survey: Survey, source: Source, cluster: int = 0) -> int:
-    """How many writes a source lacks by this computation beyond the loss that it was called with."""
+    """Return the number of writes by which the cross-check exceeds the source's stated loss."""
     count = _audited(survey, source, cluster)[0]
     return max(count - source.loss.at_most, 0)
 
@@ -65,16 +69,16 @@ def _audited(survey: Survey, source: Source, cluster: int = 0) -> tuple[int, str
         return 0, ""
     if source.kind == "snapshot":
         return _of_snapshot(survey, source, cluster)
-    logs = {member.name: member.wal for member in survey.members if member.wal}
-    pieces = [(piece.member, piece.first, piece.last) for piece in source.pieces]
-    if not pieces and source.to_index > source.from_index:
-        pieces = [(source.member, source.from_index + 1, source.to_index)]
-    spans = [span for name, first, last in pieces if name in logs for span in _clipped(logs[name], first, last)]
-    source_members = [name for name, _, _ in pieces]
+    wals = {member.name: member.wal for member in survey.members if member.wal}
+    slices = [(wal_slice.member, wal_slice.first, wal_slice.last) for wal_slice in source.pieces]
+    if not slices and source.to_index > source.from_index:
+        slices = [(source.member, source.from_index + 1, source.to_index)]
+    spans = [span for name, first, last in slices if name in wals for span in _clipped(wals[name], first, last)]
+    source_members = [name for name, _, _ in slices]
     base = source.member if source.db else ""
     choice = _Choice(
         name=source.id,
-        cluster=next((logs[name].cluster_id for name in (source.member, *source_members) if name in logs), 0),
+        cluster=next((wals[name].cluster_id for name in (source.member, *source_members) if name in wals), 0),
         base=base,
         floor=source.from_index,
         spans=tuple(spans),
@@ -106,25 +110,27 @@ def _of_snapshot(survey: Survey, source: Source, cluster: int) -> tuple[int, str
     if count <= source.loss.at_most:
         return 0, ""
     return count, (
-        f"{source.id} was to lose at most {source.loss.at_most} writes, but the disks hold {count} after revision {shared}"
+        f"{source.id} was expected to lose at most {source.loss.at_most} writes, but the disks have {count} "
+        f"writes after revision {shared}"
     )
 
 
 def audit_start(survey: Survey, start: StartAsIs) -> str:
-    """What the members that would be started lack together; empty when they lack nothing."""
-    logs = [(member, member.wal) for member in survey.members if member.name in start.members and member.wal]
-    if not logs:
+    """Describe the writes that a start as is would lose. Return an empty string if there are none."""
+    wals = [(member, member.wal) for member in survey.members if member.name in start.members and member.wal]
+    if not wals:
         return ""
-    head, log = max(logs, key=lambda pair: (pair[1].last_term, pair[1].last_index))
-    first = min((run.first for run in log.runs), default=log.last_index + 1)  # it may end with the snapshot it was sent
-    spans = _clipped(log, first, log.last_index)
+    head, wal = max(wals, key=lambda pair: (pair[1].last_term, pair[1].last_index))
+    # A WAL may have no entries after a snapshot from the leader.
+    first = min((entries.first for entries in wal.runs), default=wal.last_index + 1)
+    spans = _clipped(wal, first, wal.last_index)
     return _judged(
         survey,
         _Choice(
-            name="the start",
-            cluster=log.cluster_id,
+            name="starting as is",
+            cluster=wal.cluster_id,
             base=head.name,
-            floor=max(first - 1, log.reads_from),  # what lies below the .snap that it starts from is in its db
+            floor=max(first - 1, wal.reads_from),  # the db covers the entries up to the .snap file that etcd loads
             spans=tuple(spans),
             revision=0,
             at_most=0,
@@ -132,97 +138,109 @@ def audit_start(survey: Survey, start: StartAsIs) -> str:
     )[1]
 
 
-def _clipped(log: LogEvidence, first: int, last: int) -> list[tuple[int, int, int]]:
+def _clipped(wal: LogEvidence, first: int, last: int) -> list[tuple[int, int, int]]:
     return [
-        (max(run.first, first), min(run.last, last), run.term)
-        for run in log.runs
-        if run.last >= first and run.first <= last
+        (max(entries.first, first), min(entries.last, last), entries.term)
+        for entries in wal.runs
+        if entries.last >= first and entries.first <= last
     ]
 
 
 def _lacking(survey: Survey, choice: _Choice) -> tuple[dict[int, list[_Span]], set[str]]:
     """Return the possible writes that the choice lacks, by term, and the members whose WALs contain them."""
-    logs = [(member.name, member.wal) for member in survey.members if member.wal]
-    base = next((log for name, log in logs if name == choice.base), None)
-    ours = [log for _, log in logs if choice.cluster in (0, log.cluster_id)]
-    top = max(ours, key=lambda log: (log.last_term, log.last_index), default=None)
+    wals = [(member.name, member.wal) for member in survey.members if member.wal]
+    base = next((wal for name, wal in wals if name == choice.base), None)
+    cluster_wals = [wal for _, wal in wals if choice.cluster in (0, wal.cluster_id)]
+    head_wal = max(cluster_wals, key=lambda wal: (wal.last_term, wal.last_index), default=None)
     lacking: dict[int, list[_Span]] = {}
     names = set()
-    for name, log in logs:
-        if choice.cluster not in (0, log.cluster_id):
+    for name, wal in wals:
+        if choice.cluster not in (0, wal.cluster_id):
             continue
-        quiet = _quiet(name, survey)
-        parted = _parted(name, choice.base, survey.forks)
-        there = _records_there(survey, name, choice.base)
-        for first, last, term in _lacks(log, quiet, base, top, choice, parted, _unheard_from(log, ours), there):
+        no_ops = _quiet(name, survey)
+        fork_index = _parted(name, choice.base, survey.forks)
+        covered_to = _records_there(survey, name, choice.base)
+        for first, last, term in _lacks(
+            wal, no_ops, base, head_wal, choice, fork_index, _unheard_from(wal, cluster_wals), covered_to
+        ):
             lacking.setdefault(term, []).append((first, last))
             names.add(name)
     return lacking, names
 
 
 def _judged(survey: Survey, choice: _Choice) -> tuple[int, str]:
-    """Hold the choice against every log and every db: how many writes it lacks, in words; 0 where that is within the promise."""
+    """Check the proposed recovery against every WAL and db.
+
+    Return the number of missing writes and a description, or (0, "") if the stated loss covers them.
+    """
     lacking, names = _lacking(survey, choice)
     count = sum(_size(spans) for spans in lacking.values())
     if count > choice.at_most:
         index = min(first for spans in lacking.values() for first, _ in spans)
         return count, (
-            f"{choice.name} was to lose at most {choice.at_most} writes, and lacks {count} entries that "
-            f"{' and '.join(sorted(names))} still hold, from entry {index} on"
+            f"{choice.name} was expected to lose at most {choice.at_most} writes, but lacks {count} entries "
+            f"that still exist on {' and '.join(sorted(names))}, starting at entry {index}"
         )
     return _revisions(survey, choice)
 
 
 def _quiet(name: str, survey: Survey) -> list[int]:
-    """Entries of a member's log that wrote nothing (their guards did not hold), by every replay without a doubt onto a db that
-    neither its own log nor most of the others contradict. What was replayed need not lie in this log, if the same does."""
-    fit = {member.name for member in survey.members if not (_contradicted(member) or _outvoted(member, survey))} | {""}
-    tails = [
+    """Return the indexes in a member's WAL that wrote nothing, such as transactions whose condition failed.
+
+    Only exact replays onto a db that neither its own WAL nor the majority contradicts are used, and they must all
+    agree. A replay of another member's WAL counts for the entries that both WALs share.
+    """
+    trusted = {member.name for member in survey.members if not (_contradicted(member) or _outvoted(member, survey))} | {
+        ""
+    }
+    replays = [
         (member.replay, [(member.name, 1, member.replay.to_index)])
         for member in survey.members
-        if member.name in fit and member.replay
+        if member.name in trusted and member.replay
     ]
     for merged in survey.merged:
-        if merged.base in fit and all(piece.proven for piece in merged.pieces):
-            tails.append((merged.tail, [(piece.member, piece.first, piece.last) for piece in merged.pieces]))
-    same = {member.name: _same(name, member.name, survey) for member in survey.members}
+        if merged.base in trusted and all(wal_slice.proven for wal_slice in merged.pieces):
+            replays.append(
+                (merged.tail, [(wal_slice.member, wal_slice.first, wal_slice.last) for wal_slice in merged.pieces])
+            )
+    shared_spans = {member.name: _same(name, member.name, survey) for member in survey.members}
     replayed: set[int] = set()
     wrote: set[int] = set()
-    for tail, parts in tails:
-        if not tail.doubts:
+    for replay, parts in replays:
+        if not replay.doubts:
             for member, first, last in parts:
-                for low, high in same.get(member, ()):
-                    replayed.update(range(max(first, low, tail.from_index + 1), min(last, high, tail.to_index) + 1))
-                    for run in tail.writes:
-                        wrote.update(range(max(first, low, run.first), min(last, high, run.last) + 1))
+                for low, high in shared_spans.get(member, ()):
+                    replayed.update(range(max(first, low, replay.from_index + 1), min(last, high, replay.to_index) + 1))
+                    for entries in replay.writes:
+                        wrote.update(range(max(first, low, entries.first), min(last, high, entries.last) + 1))
     return sorted(replayed - wrote)
 
 
 def _same(name: str, other: str, survey: Survey) -> list[_Span]:
-    """Where two members' logs hold the same entries."""
-    logs = [member.wal for wanted in (name, other) for member in survey.members if member.name == wanted and member.wal]
-    if len(logs) < 2 or logs[0].cluster_id != logs[1].cluster_id:
+    """Return the index ranges in which the WALs of two members have the same entries."""
+    wals = [member.wal for wanted in (name, other) for member in survey.members if member.name == wanted and member.wal]
+    if len(wals) < 2 or wals[0].cluster_id != wals[1].cluster_id:
         return []
-    parted = _parted(name, other, survey.forks)
+    fork_index = _parted(name, other, survey.forks)
     return [
         (
             max(first.first, second.first),
-            min(first.last, second.last, parted - 1) if parted else min(first.last, second.last),
+            min(first.last, second.last, fork_index - 1) if fork_index else min(first.last, second.last),
         )
-        for first in logs[0].runs
-        for second in logs[1].runs
+        for first in wals[0].runs
+        for second in wals[1].runs
         if first.term == second.term and first.last >= second.first and second.last >= first.first
     ]
 
 
 def _contradicted(member: MemberEvidence) -> bool:
-    """Whether a db's own log contradicts it."""
-    footing = member.readable_db.footing if member.readable_db else None
-    return isinstance(footing, WalAlignment) and footing.kind in ("refuted", "altered", "unclear")
+    """Return whether the member's WAL contradicts its db."""
+    alignment = member.readable_db.footing if member.readable_db else None
+    return isinstance(alignment, WalAlignment) and alignment.kind in ("refuted", "altered", "unclear")
 
 
 def _size(spans: Sequence[_Span]) -> int:
-    """How many indexes some spans hold, each counted once."""
+    """Return the number of distinct indexes in ``spans``."""
     total = end = 0
     for first, last in sorted(spans):
         total += max(last - max(first, end + 1) + 1, 0)
@@ -231,115 +249,126 @@ def _size(spans: Sequence[_Span]) -> int:
 
 
 def _lacks(
-    log: LogEvidence,
-    quiet: Sequence[int],
+    wal: LogEvidence,
+    no_ops: Sequence[int],
     base: LogEvidence | None,
-    top: LogEvidence | None,
+    head_wal: LogEvidence | None,
     choice: _Choice,
-    parted: int,
-    unheard: int,
-    there: int,
+    fork_index: int,
+    unacknowledged_from: int,
+    covered_to: int,
 ) -> Iterable[tuple[int, int, int]]:
-    """The possible writes of a log behind the entry ``there`` that a choice has not, and that nothing replaced by right, as
-    (first, last, term).
+    """Yield (first, last, term) for the possible writes in ``wal`` that the recovery lacks and that are not superseded.
 
-    A log is cut into stretches within which nothing changes that matters, so that the first entry speaks for all.
+    Entries up to ``covered_to`` are skipped, as are those from ``unacknowledged_from`` on if it is not 0. The WAL is
+    split at every index where the outcome can change, so only the first entry of each range needs to be checked.
     """
-    edges = {1, choice.floor + 1, parted, log.commit + 1, unheard, there + 1}
+    edges = {1, choice.floor + 1, fork_index, wal.commit + 1, unacknowledged_from, covered_to + 1}
     for first, last, _ in choice.spans:
         edges |= {first, last + 1}
-    for run in (*(base.runs if base is not None else ()), *(top.runs if top is not None else ())):
-        edges |= {run.first, run.last + 1}
+    for entries in (*(base.runs if base is not None else ()), *(head_wal.runs if head_wal is not None else ())):
+        edges |= {entries.first, entries.last + 1}
     cuts = sorted(edges)
-    for first, last in _writes(log, quiet):
-        for run in log.runs:
-            low, high = max(first, run.first), min(last, run.last)
+    for first, last in _writes(wal, no_ops):
+        for entries in wal.runs:
+            low, high = max(first, entries.first), min(last, entries.last)
             if low > high:
                 continue
             begins = [low, *(index for index in cuts if low < index <= high)]
             for begin, end in zip(begins, [*(index - 1 for index in begins[1:]), high], strict=True):
-                if (unheard and begin >= unheard) or begin <= there:
+                if (unacknowledged_from and begin >= unacknowledged_from) or begin <= covered_to:
                     continue
-                if not _held(begin, run.term, log, base, top, choice, parted):
-                    yield begin, end, run.term
+                if not _held(begin, entries.term, wal, base, head_wal, choice, fork_index):
+                    yield begin, end, entries.term
 
 
-def _unheard_from(log: LogEvidence, ours: Sequence[LogEvidence]) -> int:
-    """The entry from which on what a log holds cannot have been acknowledged, because its member had no vote any more, and a
-    majority of those that had end before; 0 for none. A leader that was removed goes on for a moment."""
-    in_force = [voter_set for voter_set in log.voter_sets if voter_set.index <= log.commit]
-    if not in_force or log.member_id in in_force[-1].voters or not in_force[-1].voters:
+def _unheard_from(wal: LogEvidence, cluster_wals: Sequence[LogEvidence]) -> int:
+    """Return the index from which a former voter's WAL cannot have been acknowledged, or 0 if there is none.
+
+    A removed leader keeps appending for a moment. Those entries had no quorum if the WALs of a majority of the
+    remaining voters end before them.
+    """
+    committed_sets = [voter_set for voter_set in wal.voter_sets if voter_set.index <= wal.commit]
+    if not committed_sets or wal.member_id in committed_sets[-1].voters or not committed_sets[-1].voters:
         return 0
-    voters = dict.fromkeys(in_force[-1].voters, 0)
-    read = [
+    voters = dict.fromkeys(committed_sets[-1].voters, 0)
+    # A WAL that ends before its own commit index has lost its tail, so its end proves nothing.
+    complete = [
         other
-        for other in ours
+        for other in cluster_wals
         if other.member_id in voters and other.end_is_read and not other.blank and other.commit <= other.last_index
-    ]  # one that ends before its own commit has lost more than that
-    for other in read:
+    ]
+    for other in complete:
         voters[other.member_id] = max(voters[other.member_id], other.last_index)
-    lowest = len(voters) // 2  # so many may hold more, and it is no majority
-    ends = sorted(voters[number] for number in {other.member_id for other in read})
-    if len(ends) <= lowest:
+    minority = len(voters) // 2  # this many voters can have an entry without forming a quorum
+    ends = sorted(voters[voter_id] for voter_id in {other.member_id for other in complete})
+    if len(ends) <= minority:
         return 0
-    return max(ends[lowest], in_force[-1].index, *(other.commit for other in ours)) + 1
+    return max(ends[minority], committed_sets[-1].index, *(other.commit for other in cluster_wals)) + 1
 
 
-def _writes(log: LogEvidence, quiet: Sequence[int]) -> list[_Span]:
-    """Where a log may hold writes: those that it tells, and all that it does not tell of, below."""
-    out = [(1, log.classified_above)]
-    for run in log.possible_writes:
-        first = run.first
-        for index in quiet[bisect_left(quiet, run.first) : bisect_right(quiet, run.last)]:
-            out.append((first, index - 1))
+def _writes(wal: LogEvidence, no_ops: Sequence[int]) -> list[_Span]:
+    """Return the ranges of ``wal`` that may be writes: all unclassified entries, and possible writes not in ``no_ops``."""
+    spans = [(1, wal.classified_above)]
+    for entries in wal.possible_writes:
+        first = entries.first
+        for index in no_ops[bisect_left(no_ops, entries.first) : bisect_right(no_ops, entries.last)]:
+            spans.append((first, index - 1))
             first = index + 1
-        out.append((first, run.last))
-    return [(first, last) for first, last in out if first <= last]
+        spans.append((first, entries.last))
+    return [(first, last) for first, last in spans if first <= last]
 
 
 def _held(
     index: int,
     term: int,
-    log: LogEvidence,
+    wal: LogEvidence,
     base: LogEvidence | None,
-    top: LogEvidence | None,
+    head_wal: LogEvidence | None,
     choice: _Choice,
-    parted: int,
+    fork_index: int,
 ) -> bool:
-    """Whether a choice has an entry of a log, or does without it by right."""
-    rewritten = bool(parted) and index >= parted
-    own = choice.term(index)
-    if own == term and not rewritten:
+    """Return whether the recovery includes the given entry of ``wal``, or a later term has superseded that entry."""
+    rewritten = bool(fork_index) and index >= fork_index
+    kept_term = choice.term(index)
+    if kept_term == term and not rewritten:
         return True
-    if index <= choice.floor and not rewritten and not own:
-        # A db holds it, unless the log that it was made from has an earlier term's entry there.
-        other = next((run.term for run in base.runs if run.first <= index <= run.last), 0) if base else 0
-        if not other or other >= term:
+    if index <= choice.floor and not rewritten and not kept_term:
+        # The base db has the entry, unless its own WAL has an earlier term at this index.
+        base_term = (
+            next((entries.term for entries in base.runs if entries.first <= index <= entries.last), 0) if base else 0
+        )
+        if not base_term or base_term >= term:
             return True
-    # Replaced by right: the choice goes on in a later term, or the highest log of a later term has not got it either; and
-    # nobody knew it to be committed.
-    later = max(own, choice.last_term) > term
-    if top is not None and top.last_term > term:
-        later = later or not any(run.first <= index <= run.last and run.term == term for run in top.runs)
-    return later and not rewritten and index > log.commit
+    # An entry that is not known to be committed is superseded if the recovery continues in a later term, or if the most
+    # up-to-date WAL is in a later term and also lacks it.
+    superseded = max(kept_term, choice.last_term) > term
+    if head_wal is not None and head_wal.last_term > term:
+        superseded = superseded or not any(
+            entries.first <= index <= entries.last and entries.term == term for entries in head_wal.runs
+        )
+    return superseded and not rewritten and index > wal.commit
 
 
 def _records_there(survey: Survey, name: str, base: str) -> int:
-    """The entry up to which another member's db holds the records that a member's log wrote, whichever entries wrote them there;
-    0 where nothing tells. Both may have been restored, and begun another log."""
+    """Return the index up to which the writes of member ``name`` are also in the db of ``base``, or 0 if unknown.
+
+    This compares records instead of entries, because both members may have been restored and then started different
+    WALs.
+    """
     db = next((member.db for member in survey.members if member.name == name), None)
     if name == base or not isinstance(db, DbEvidence) or not db.sound or db.alignment is None:
         return 0
-    known = db.alignment.kind == "records" and db.consistent_index == db.applied_index
+    index_confirmed = db.alignment.kind == "records" and db.consistent_index == db.applied_index
     agreed, _ = _alike(survey, name, base)
-    return db.applied_index if known and agreed >= db.last_revision else 0
+    return db.applied_index if index_confirmed and agreed >= db.last_revision else 0
 
 
 def _alike(survey: Survey, name: str, other: str) -> tuple[int, bool]:
-    """The last revision up to which two members' dbs are known to hold the same records, and whether they differ behind it."""
+    """Return the last revision up to which two dbs are known to match, and whether any comparison found a difference."""
     agreed, differ = 0, False
     for comparison in survey.compared:
-        values = {stand.member: stand.value for stand in comparison.stands}
+        values = {result.member: result.value for result in comparison.stands}
         if comparison.records_up_to and name in values and other in values:
             if values[name] == values[other]:
                 agreed = max(agreed, comparison.records_up_to)
@@ -349,7 +378,7 @@ def _alike(survey: Survey, name: str, other: str) -> tuple[int, bool]:
 
 
 def _parted(name: str, other: str, forks: Sequence[Fork]) -> int:
-    """The entry from which on two members' logs hold other bytes under the same terms; 0 for none."""
+    """Return the first index at which two members' WALs have different contents in the same term, or 0."""
     indexes = [
         fork.index
         for fork in forks
@@ -361,7 +390,10 @@ def _parted(name: str, other: str, forks: Sequence[Fork]) -> int:
 
 
 def _revisions(survey: Survey, choice: _Choice) -> tuple[int, str]:
-    """Whether some db holds records beyond what was promised."""
+    """Check whether any db has more writes that the recovery lacks than the stated loss allows.
+
+    Return the number of those writes and a description, or (0, "") if no db does.
+    """
     if not choice.revision:
         return 0, ""
     for member in survey.members:
@@ -373,43 +405,48 @@ def _revisions(survey: Survey, choice: _Choice) -> tuple[int, str]:
         if db.alignment and db.alignment.kind in ("refuted", "altered"):
             continue
         agreed, differ = _alike(survey, member.name, choice.base)
-        other = db.last_revision - agreed - _skipped(survey, member, agreed, db.last_revision, choice.cluster)
-        if differ and other > choice.at_most:
-            return other, (
-                f"{choice.name} was to lose at most {choice.at_most} writes, but {member.name}'s db holds other records from "
-                f"revision {agreed + 1} to {db.last_revision}"
+        differing = db.last_revision - agreed - _skipped(survey, member, agreed, db.last_revision, choice.cluster)
+        if differ and differing > choice.at_most:
+            return differing, (
+                f"{choice.name} was expected to lose at most {choice.at_most} writes, but {member.name}'s db "
+                f"has different records from revision {agreed + 1} to {db.last_revision}"
             )
-        more = db.last_revision - choice.revision
-        more -= _skipped(survey, member, choice.revision, db.last_revision, choice.cluster)
-        if more > choice.at_most:
-            return more, (
-                f"{choice.name} comes to revision {choice.revision} and was to lose at most {choice.at_most} writes, but "
-                f"{member.name}'s db holds records up to revision {db.last_revision}"
+        newer = db.last_revision - choice.revision
+        newer -= _skipped(survey, member, choice.revision, db.last_revision, choice.cluster)
+        if newer > choice.at_most:
+            return newer, (
+                f"{choice.name} reaches revision {choice.revision} and was expected to lose at most "
+                f"{choice.at_most} writes, but {member.name}'s db has records up to revision {db.last_revision}"
             )
     return 0, ""
 
 
 def _skipped(survey: Survey, member: MemberEvidence, after: int, last: int, cluster: int) -> int:
-    """Return how many of a db's revisions in a span every record of its cluster's rebuild shows to be skipped by the bump."""
+    """Return how many revisions in (``after``, ``last``] were skipped by the revision bump of the cluster's rebuild.
+
+    A revision counts as skipped only if all members' records of that rebuild agree.
+    """
     cluster = member.wal.cluster_id if member.wal and member.wal.cluster_id else cluster
     records = [
-        run
+        record
         for holder in survey.members
         if holder.leftovers
-        for run in holder.leftovers.runs
-        if cluster and run.rebuilt_cluster_id == cluster
+        for record in holder.leftovers.runs
+        if cluster and record.rebuilt_cluster_id == cluster
     ]
     if not records:
         return 0
-    first = max(after, *(run.bumped_from for run in records))
-    return max(min(last, *(run.bumped_to for run in records)) - first, 0)
+    first = max(after, *(record.bumped_from for record in records))
+    return max(min(last, *(record.bumped_to for record in records)) - first, 0)
 
 
 def _outvoted(member: MemberEvidence, survey: Survey) -> bool:
-    """Whether most of the members that were compared at some point hold something else than this one."""
+    """Return whether, in some comparison, all other members (at least two) agree with each other but not with
+    ``member``.
+    """
     for comparison in survey.compared:
-        mine = [stand.value for stand in comparison.stands if stand.member == member.name]
-        others = [stand.value for stand in comparison.stands if stand.member != member.name]
-        if mine and len(others) > 1 and others.count(others[0]) == len(others) and others[0] != mine[0]:
+        own_values = [result.value for result in comparison.stands if result.member == member.name]
+        others = [result.value for result in comparison.stands if result.member != member.name]
+        if own_values and len(others) > 1 and others.count(others[0]) == len(others) and others[0] != own_values[0]:
             return True
     return False

@@ -1,5 +1,6 @@
-"""What is held aside of the history that is followed: other histories, folders beside a data dir, disks of other clusters, dbs of
-members that are none any more. Where that history is chosen, it is lost.
+"""Count the writes that exist only outside a timeline, and that are lost if that timeline is chosen.
+
+They can be on other timelines, in leftover directories, on disks of other clusters, or in the dbs of removed members.
 """
 
 from collections.abc import Collection, Sequence
@@ -27,122 +28,157 @@ from requorum.verdict.codes import Doubt, Reason
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class DivergentWrites:
-    """What is held aside of the history that is followed, and ``what`` it is: at most ``writes``, behind entry ``fork`` - 1.
-    ``db``: the db that lies with it, and ``term`` that of its last entry, where it is a folder beside a data dir."""
+    """A group of writes that the chosen timeline lacks.
+
+    - ``names``: the members or paths that have the writes.
+    - ``fork``, ``last``: the indexes of the first and the last entry.
+    - ``writes``: an upper bound on the number of writes.
+    - ``description``: the verb phrase that follows ``names`` in messages.
+    - ``db``, ``term``: for a leftover directory, the path of its db and the term of its last entry.
+    """
 
     names: tuple[str, ...]
     fork: int
     last: int
     writes: int
-    what: str = "tells another history"
+    what: str = "follows a different timeline"
     db: str = ""
     term: int = 0
 
     @property
     def text(self) -> str:
-        """That, with its size."""
+        """A sentence that says where the writes are and how many there can be."""
         return (
             f"{' and '.join(self.names)} {self.what} from entry {self.fork} on: {revision_bumps.at_most(self.writes)}"
         )
 
 
 def beside(cluster: ClusterView, last: int, survey: Survey) -> tuple[DivergentWrites, ...]:
-    """The folders beside data dirs that hold most of this cluster's log beyond all that the disks show, and most of what others
-    wrote over: moved there, and forgotten. What the member itself holds now does not matter: it may have been wiped and booted
-    since."""
-    beyond: list[DivergentWrites] = []
+    """Return the writes of this cluster that survive only in leftover directories.
+
+    At most two directories are reported: the one with the most writes among those that extend past entry ``last``, and
+    the one with the most overwritten writes. Every surveyed member is checked, because it may have been wiped and
+    re-bootstrapped since its data was moved.
+    """
+    ahead: list[DivergentWrites] = []
     overwritten: list[DivergentWrites] = []
     for member in survey.members:
-        for folder in member.leftovers.folders if member.leftovers and cluster.cluster_id else ():
-            if folder.cluster_id != cluster.cluster_id:
+        for directory in member.leftovers.folders if member.leftovers and cluster.cluster_id else ():
+            if directory.cluster_id != cluster.cluster_id:
                 continue
-            if diverged := _diverged_folder(member, folder, cluster, survey):
-                (beyond if folder.last_index > last else overwritten).append(diverged)
-            elif folder.last_index > last:
-                first = _overwritten_from(member, folder, cluster) or last + 1
-                beyond.append(_folder(member, folder, first, "holds more of this history"))
-            elif fork := _overwritten_from(member, folder, cluster):
-                overwritten.append(
-                    _folder(member, folder, fork, "holds what others wrote over after it was moved there,")
-                )
-    return tuple(max(found, key=lambda aside: (aside.writes, aside.names)) for found in (beyond, overwritten) if found)
-
-
-def _diverged_folder(
-    member: MemberEvidence, folder: FoundFolder, cluster: ClusterView, survey: Survey
-) -> DivergentWrites | None:
-    """Return what a leftover directory holds if its db is, or may be, on another timeline than the data dirs.
-
-    A cluster that was re-bootstrapped or rolled back can reuse terms, so the directory's last term and index do not show that.
-    Once the WAL has been purged past the directory's end, the cluster has long continued without it, and it is not counted.
-    """
-    head = cluster.head.log if cluster.head is not None else None
-    found = next((one for one in survey.snapshots if one.path == folder.db and one.host in ("", member.host)), None)
-    db = found.db if found else None
-    if found is None or not isinstance(db, DbEvidence) or not db.sound or not isinstance(head, LogEvidence):
-        return None
-    if not any(run.first <= folder.last_index for run in head.runs):
-        return None
-    trusted = {one.name for one in cluster.counted} - cluster.db_checks.contradicted - set(cluster.diverged)
-    compared = [
-        (comparison.records_up_to, mine.value == other.value)
-        for comparison in survey.compared
-        for mine in comparison.stands
-        for other in comparison.stands
-        if mine.member == found.name and other.member in trusted
-    ]
-    shared = max((revision for revision, same in compared if same), default=1)  # every store begins empty at revision 1
-    other_term = any(run.first <= db.consistent_index <= run.last and 0 < db.term != run.term for run in head.runs)
-    if shared >= db.revision or not (other_term or (compared and shared == 1)):
-        return None
-    own = db.revision - shared
-    aside = _folder(member, folder, max(db.consistent_index - own, 0) + 1, "may tell another history")
-    return replace(aside, writes=own + max(folder.last_index - db.consistent_index, 0))
-
-
-def _folder(member: MemberEvidence, folder: FoundFolder, fork: int, what: str) -> DivergentWrites:
-    return DivergentWrites(
-        names=(f"{member.name}'s {folder.path}",),
-        fork=fork,
-        last=folder.last_index,
-        writes=folder.last_index - fork + 1,
-        what=what,
-        db=folder.db,
-        term=folder.last_term,
+            if diverged := _diverged_folder(member, directory, cluster, survey):
+                (ahead if directory.last_index > last else overwritten).append(diverged)
+            elif directory.last_index > last:
+                first = _overwritten_from(member, directory, cluster) or last + 1
+                ahead.append(_folder(member, directory, first, "continues this timeline"))
+            elif fork := _overwritten_from(member, directory, cluster):
+                overwritten.append(_folder(member, directory, fork, "has entries that the cluster later overwrote,"))
+    return tuple(
+        max(candidates, key=lambda divergent: (divergent.writes, divergent.names))
+        for candidates in (ahead, overwritten)
+        if candidates
     )
 
 
-def _overwritten_from(member: MemberEvidence, folder: FoundFolder, cluster: ClusterView) -> int:
-    """The first entry at the end of a member's earlier data that the highest log has in a later term; 0 for none. It may have
-    been acknowledged: the member has voted since with an empty disk, under the same id."""
-    own, head = member.wal, cluster.head.log if cluster.head is not None else None
-    if not isinstance(own, LogEvidence) or not isinstance(head, LogEvidence) or own.member_id != folder.member_id:
+def _diverged_folder(
+    member: MemberEvidence, directory: FoundFolder, cluster: ClusterView, survey: Survey
+) -> DivergentWrites | None:
+    """Return the writes in a leftover directory whose db is, or may be, on a different timeline than the data dirs.
+
+    The directory's last term and index cannot show this, because a re-bootstrapped or rolled-back cluster can reuse
+    terms. The directory is ignored once the WAL has been purged past its last entry, since the cluster has long run
+    without it.
+    """
+    head_wal = cluster.head.log if cluster.head is not None else None
+    snapshot = next(
+        (
+            candidate
+            for candidate in survey.snapshots
+            if candidate.path == directory.db and candidate.host in ("", member.host)
+        ),
+        None,
+    )
+    db = snapshot.db if snapshot else None
+    if snapshot is None or not isinstance(db, DbEvidence) or not db.sound or not isinstance(head_wal, LogEvidence):
+        return None
+    if not any(entries.first <= directory.last_index for entries in head_wal.runs):
+        return None
+    trusted = {candidate.name for candidate in cluster.counted} - cluster.db_checks.contradicted - set(cluster.diverged)
+    compared = [
+        (comparison.records_up_to, result.value == other.value)
+        for comparison in survey.compared
+        for result in comparison.stands
+        for other in comparison.stands
+        if result.member == snapshot.name and other.member in trusted
+    ]
+    shared = max((revision for revision, same in compared if same), default=1)  # every store begins empty at revision 1
+    other_term = any(
+        entries.first <= db.consistent_index <= entries.last and 0 < db.term != entries.term
+        for entries in head_wal.runs
+    )
+    if shared >= db.revision or not (other_term or (compared and shared == 1)):
+        return None
+    unique_writes = db.revision - shared
+    divergent = _folder(
+        member, directory, max(db.consistent_index - unique_writes, 0) + 1, "may follow a different timeline"
+    )
+    return replace(divergent, writes=unique_writes + max(directory.last_index - db.consistent_index, 0))
+
+
+def _folder(member: MemberEvidence, directory: FoundFolder, fork: int, what: str) -> DivergentWrites:
+    return DivergentWrites(
+        names=(f"{member.name}'s {directory.path}",),
+        fork=fork,
+        last=directory.last_index,
+        writes=directory.last_index - fork + 1,
+        what=what,
+        db=directory.db,
+        term=directory.last_term,
+    )
+
+
+def _overwritten_from(member: MemberEvidence, directory: FoundFolder, cluster: ClusterView) -> int:
+    """Return the first index in a member's leftover directory that a later term has overwritten, or 0.
+
+    The overwritten entries may have been acknowledged, because the member has since voted under the same ID with an
+    empty disk.
+    """
+    wal, head_wal = member.wal, cluster.head.log if cluster.head is not None else None
+    if (
+        not isinstance(wal, LogEvidence)
+        or not isinstance(head_wal, LogEvidence)
+        or wal.member_id != directory.member_id
+    ):
         return 0
-    fork = min((run.first for run in head.runs if run.term > folder.last_term), default=0)
-    if not 0 < fork <= folder.last_index:
+    fork = min((entries.first for entries in head_wal.runs if entries.term > directory.last_term), default=0)
+    if not 0 < fork <= directory.last_index:
         return 0
-    logs = [member.wal for member in cluster.counted if member.wal]
-    alike = any(run.term == folder.last_term and run.last == fork - 1 for log in logs for run in log.runs)
-    return fork if alike else min(fork, folder.consistent_index + 1)
+    wals = [member.wal for member in cluster.counted if member.wal]
+    term_ends_at_fork = any(
+        entries.term == directory.last_term and entries.last == fork - 1 for other in wals for entries in other.runs
+    )
+    return fork if term_ends_at_fork else min(fork, directory.consistent_index + 1)
 
 
 def histories(
     cluster: ClusterView, forks: Sequence[Fork], compared: Sequence[Comparison], *, deposed: bool
 ) -> tuple[DivergentWrites, ...]:
-    """What the disks of other histories hold; of those that agree with each other, the one that holds most. ``deposed``: also
-    what deposed leaders' logs hold on their own."""
+    """Return the writes on each of the other timelines, counted on the member that has the most.
+
+    With ``deposed``, also count the entries that exist only in the WALs of deposed leaders.
+    """
     head = cluster.head
     if head is None:
         return ()
-    leaving = list(cluster.rivals)
+    diverging = list(cluster.rivals)
     if deposed:
-        leaving += [
+        diverging += [
             member
             for member in (*cluster.counted, *cluster.gone)
             if member is not head and fork_of(member, head, forks)
         ]
     groups: list[list[MemberEvidence]] = []
-    for member in leaving:
+    for member in diverging:
         if member.wal is None:
             continue
         group = next(
@@ -152,7 +188,7 @@ def histories(
             groups.append([member])
         else:
             group.append(member)
-    out = [
+    divergent = [
         DivergentWrites(
             names=(member.wal.cut_off.path,),
             fork=member.wal.cut_off.fork,
@@ -163,85 +199,93 @@ def histories(
         if member.wal and member.wal.cut_off is not None
     ][:1]
     for group in groups:
-        told = []
+        extents = []
         for member in group:
             assert member.wal
-            tied = of_one_log(member, head, forks)  # else they part in what was purged since
-            index = _parted_from(member.wal, head, fork_of(member, head, forks)) if tied else 1
-            told.append((index, *_held_from(member, member.wal, index, cluster, compared, tied=tied)))
-        out.append(
+            overlaps = of_one_log(member, head, forks)  # if not, the fork point has been purged
+            index = _parted_from(member.wal, head, fork_of(member, head, forks)) if overlaps else 1
+            extents.append((index, *_held_from(member, member.wal, index, cluster, compared, tied=overlaps)))
+        divergent.append(
             DivergentWrites(
                 names=tuple(sorted(member.name for member in group)),
-                fork=min(index for index, _, _ in told),
-                last=max(end for _, end, _ in told),
-                writes=max(writes for _, _, writes in told),
-                what="tells another history" if len(group) == 1 else "tell another history",
+                fork=min(index for index, _, _ in extents),
+                last=max(end for _, end, _ in extents),
+                writes=max(writes for _, _, writes in extents),
+                what="follows a different timeline" if len(group) == 1 else "follow a different timeline",
             )
         )
-    return tuple(out)
+    return tuple(divergent)
 
 
 def _held_from(
     member: MemberEvidence,
-    log: LogEvidence,
+    wal: LogEvidence,
     index: int,
     cluster: ClusterView,
     compared: Sequence[Comparison],
     *,
     tied: bool,
 ) -> tuple[int, int]:
-    """The last entry of another history, and how many writes it may hold from one on. What a disk was restored from is in no log;
-    and what its db shares with one of this history is not lost, whichever entries wrote it."""
-    end, writes = _from(log, index)
+    """Return the last WAL index of a member on another timeline, and an upper bound on its writes from ``index`` on.
+
+    Data restored from a snapshot is in no WAL, so it is counted from the db. Records that also exist in a db of the
+    chosen timeline are not lost, whichever entries wrote them.
+    """
+    end, writes = _from(wal, index)
     if member.readable_db and member.readable_db.sound:
-        own, footing = _of_its_own(member, cluster, compared), member.readable_db.footing
-        known = isinstance(footing, WalAlignment) and footing.kind in (
-            "records",
-            "start",
-        )  # else its index is a mere claim
-        held = member.readable_db.applied_index if known else 0
-        if log.restored_at or (held and not (own and tied)):
-            return end, own + _from(log, max(index, held + 1))[1]
+        unique_writes, alignment = _of_its_own(member, cluster, compared), member.readable_db.footing
+        # Trust the db's index only if the WAL confirms it.
+        index_confirmed = isinstance(alignment, WalAlignment) and alignment.kind in ("records", "start")
+        applied = member.readable_db.applied_index if index_confirmed else 0
+        if wal.restored_at or (applied and not (unique_writes and tied)):
+            return end, unique_writes + _from(wal, max(index, applied + 1))[1]
     return end, writes + _behind_its_log(member, cluster, max(end, index - 1))
 
 
 def _behind_its_log(member: MemberEvidence, cluster: ClusterView, end: int) -> int:
-    """How many writes a db may hold that its log, which ends at an entry, lacks; of an index that something contradicts no more
-    than it has revisions."""
-    if counted := index_counted(member, cluster):
-        return max(counted - end, 0)
+    """Return an upper bound on the writes that the member's db applied after entry ``end``.
+
+    If the db's index is not trusted, the result is capped at the number of revisions in the db.
+    """
+    if applied := index_counted(member, cluster):
+        return max(applied - end, 0)
     if member.readable_db is None or not member.readable_db.sound:
         return 0
     return max(min(member.readable_db.applied_index - end, member.readable_db.last_revision - 1), 0)
 
 
 def unread(cluster: ClusterView, forks: Sequence[Fork], members: Sequence[MemberEvidence]) -> Doubt | None:
-    """That another history, or a cluster that one of these became, goes on behind what can be read of its log: nobody can tell
-    how much was acknowledged there."""
+    """Return a doubt if the WAL of another timeline or of a successor cluster cannot be read to the end.
+
+    The number of writes acknowledged there is then unknown.
+    """
     for member in later(cluster, members):
         if member.wal is None or not member.wal.end_is_read:
             return Reason(
                 "other-timeline-unreadable",
-                f"{member.name} became another cluster, and no log tells all that was acknowledged there",
+                f"{member.name} formed a separate cluster, and no complete WAL shows which writes that cluster "
+                "acknowledged",
             )
     for member in cluster.rivals:
         if cluster.head is not None and member.wal and not member.wal.end_is_read:
             fork = fork_of(member, cluster.head, forks)
             return Reason(
                 "other-timeline-unreadable",
-                f"{member.name} tells another history from entry {fork} on, and its log cannot be read to its end: more may have "
-                f"been acknowledged there",
+                f"{member.name} may have acknowledged more writes: its WAL follows a different timeline from "
+                f"entry {fork} on and cannot be read to the end",
             )
     return None
 
 
-def _parted_from(log: LogEvidence, head: MemberEvidence, fork: int) -> int:
-    """The entry from which on two histories may differ: before the first one that is known to, some may be unreadable, or cut off
-    with the end of a log whose db goes further."""
+def _parted_from(wal: LogEvidence, head: MemberEvidence, fork: int) -> int:
+    """Return the earliest index at which two timelines may differ, given the first known difference ``fork``.
+
+    The entries just before ``fork`` may be unreadable, or missing from a WAL that ends before its db.
+    """
     if head.wal:
-        fork = min(fork, log.last_index + 1, head.wal.last_index + 1)
-    hidden = [*log.unreadable, *(head.wal.unreadable if head.wal else ())]
-    while any(run.first <= fork - 1 <= run.last for run in hidden):
+        fork = min(fork, wal.last_index + 1, head.wal.last_index + 1)
+    unreadable = [*wal.unreadable, *(head.wal.unreadable if head.wal else ())]
+    while any(entries.first <= fork - 1 <= entries.last for entries in unreadable):
         fork -= 1
     return fork
 
@@ -249,58 +293,69 @@ def _parted_from(log: LogEvidence, head: MemberEvidence, fork: int) -> int:
 def strangers(
     cluster: ClusterView, members: Sequence[MemberEvidence], compared: Sequence[Comparison]
 ) -> tuple[DivergentWrites, ...]:
-    """What the disks of other clusters hold: a member that was emptied, or restored by itself, and then served."""
-    out = []
+    """Return the writes on those ``members`` whose disks belong to another cluster.
+
+    Such a member was typically wiped or restored on its own, and then served clients.
+    """
+    divergent = []
     for member in members:
         if member.wal is None or member.wal.cluster_id in (0, cluster.cluster_id):
             continue
         index = 1 + (member.wal.restored_at or 0)
         last, writes = _from(member.wal, index)
         shared = _shared(member, cluster, compared)
-        if shared > 1:  # up to the snapshot that this cluster began with the two are of one history
-            began = restored_at(cluster.counted)
-            if not _differs_by(began, member, cluster, compared):
-                shared = max(shared, began)
+        if shared > 1:  # both clusters have the same data up to the snapshot that this one was restored from
+            restore_revision = restored_at(cluster.counted)
+            if not _differs_by(restore_revision, member, cluster, compared):
+                shared = max(shared, restore_revision)
             writes = writes_after(member, shared)
         elif member.wal.restored_at and member.readable_db and member.readable_db.sound:
             writes = _from(member.wal, max(index, member.readable_db.applied_index + 1))[1]
             writes += _of_its_own(member, cluster, compared)
-        what = "is another cluster's, and holds what was written to it"
-        out.append(DivergentWrites(names=(member.name,), fork=index, last=last, writes=writes, what=what))
-    return tuple(out)
+        description = "belongs to another cluster and has that cluster's writes"
+        divergent.append(DivergentWrites(names=(member.name,), fork=index, last=last, writes=writes, what=description))
+    return tuple(divergent)
 
 
 def _differs_by(revision: int, member: MemberEvidence, cluster: ClusterView, compared: Sequence[Comparison]) -> bool:
-    """Return whether a comparison up to ``revision`` or less shows other records in the member's db than in the cluster's."""
-    own = {other.name for other in cluster.counted}
+    """Return whether the member's db is known to differ from the cluster's dbs at or before ``revision``."""
+    names = {other.name for other in cluster.counted}
     for comparison in compared:
-        mine = {stand.value for stand in comparison.stands if stand.member == member.name}
-        theirs = {stand.value for stand in comparison.stands if stand.member in own}
-        if 0 < comparison.records_up_to <= revision and mine and theirs and not mine & theirs:
+        own_values = {result.value for result in comparison.stands if result.member == member.name}
+        cluster_values = {result.value for result in comparison.stands if result.member in names}
+        if (
+            0 < comparison.records_up_to <= revision
+            and own_values
+            and cluster_values
+            and not own_values & cluster_values
+        ):
             return True
     return False
 
 
 def later(cluster: ClusterView, members: Sequence[MemberEvidence]) -> tuple[MemberEvidence, ...]:
-    """The members that became another cluster, and served as one, after this one had stopped: what clients wrote there since is
-    nowhere else, however well this one is proven. By itself only a cluster of one serves; others, and one that this cluster was
-    rebuilt from, are of an earlier life."""
-    head = cluster.head.wal if cluster.head is not None and cluster.head.wal else None
-    with_logs = [member for member in cluster.counted if member.wal] or cluster.counted
-    stopped = max((member.readable_db.modified for member in with_logs if member.readable_db), default="")
-    known = {*cluster.voters, *(head.founders if head is not None else ())}
+    """Return the members that served as separate one-member clusters after this cluster stopped.
+
+    Their writes exist nowhere else, even if the loss of this cluster is proven. Only a one-member cluster can serve on
+    its own, so disks of larger clusters are treated as earlier incarnations. So is the cluster that this one was
+    rebuilt from.
+    """
+    head_wal = cluster.head.wal if cluster.head is not None and cluster.head.wal else None
+    with_wals = [member for member in cluster.counted if member.wal] or cluster.counted
+    stopped_at = max((member.readable_db.modified for member in with_wals if member.readable_db), default="")
+    known_ids = {*cluster.voters, *(head_wal.founders if head_wal is not None else ())}
     return tuple(
         member
         for member in members
-        if _without_log(member, known, stopped)
+        if _without_log(member, known_ids, stopped_at)
         or (
             member.wal
             and member.wal.cluster_id not in (0, cluster.cluster_id)
             and member.wal.restored_at is not None
             and member.wal.voter_sets
             and member.wal.voter_sets[-1].voters == (member.wal.member_id,)
-            and not (head is not None and head.restored_at and not member.wal.restored_at)
-            and (member.readable_db.modified > stopped if member.readable_db else bool(member.wal.restored_at))
+            and not (head_wal is not None and head_wal.restored_at and not member.wal.restored_at)
+            and (member.readable_db.modified > stopped_at if member.readable_db else bool(member.wal.restored_at))
         )
     )
 
@@ -308,82 +363,90 @@ def later(cluster: ClusterView, members: Sequence[MemberEvidence]) -> tuple[Memb
 def earlier(
     cluster: ClusterView, members: Sequence[MemberEvidence], untied: Sequence[Comparison]
 ) -> tuple[MemberEvidence, ...]:
-    """The disks of another cluster of these members, while this one is young: its log still shows how it began, restored or
-    empty. Who began it may not have known what they hold. An older one has long been what clients write to; then only those
-    that hold what it surely lacks."""
-    head = cluster.head.wal if cluster.head is not None and cluster.head.wal else None
-    if head is None:
+    """Return the members whose disks belong to an earlier cluster of the same members and still count toward the loss.
+
+    All such disks count while this cluster's WAL still reaches back to its bootstrap or restore, because the operator
+    who created it may have overlooked them. An older cluster has long been in use, so a disk then counts only if a
+    comparison shows writes that the cluster lacks.
+    """
+    head_wal = cluster.head.wal if cluster.head is not None and cluster.head.wal else None
+    if head_wal is None:
         return ()
-    told = later(cluster, members)
+    successors = later(cluster, members)
     return tuple(
         member
         for member in members
         if member.wal
         and member.wal.cluster_id not in (0, cluster.cluster_id)
-        and member not in told
-        and (head.restored_at is not None or held_alone(member, untied))
+        and member not in successors
+        and (head_wal.restored_at is not None or held_alone(member, untied))
         and of_these(member, members, cluster.cluster_id)
     )
 
 
-def _without_log(member: MemberEvidence, known: Collection[int], stopped: str) -> bool:
-    """Whether a db whose log is gone is a later cluster's of one."""
+def _without_log(member: MemberEvidence, known_ids: Collection[int], stopped_at: str) -> bool:
+    """Return whether the member has no WAL and its db belongs to a later one-member cluster."""
     db = member.db
-    if member.wal or not isinstance(db, DbEvidence) or not db.sound or not known:
+    if member.wal or not isinstance(db, DbEvidence) or not db.sound or not known_ids:
         return False
-    return len(db.peers) == 1 and db.peers[0].id not in known and db.modified > stopped
+    return len(db.peers) == 1 and db.peers[0].id not in known_ids and db.modified > stopped_at
 
 
 def gone(cluster: ClusterView, compared: Sequence[Comparison]) -> tuple[DivergentWrites, ...]:
-    """What the dbs of members that are none any more may hold, and nothing of this history does. One whose records are all what
-    its log wrote holds nothing else, as far as the highest log goes."""
-    out = []
+    """Return the writes that may exist only in the dbs of removed members.
+
+    A db is skipped if all of its records were verified against the WAL and it is not ahead of the most up-to-date WAL.
+    """
+    divergent = []
     last = cluster.head.wal.last_index if cluster.head and cluster.head.wal else 0
     for member in cluster.gone:
         if member in cluster.removed and member.readable_db and member.readable_db.applied_index <= last:
             continue
         writes = _of_its_own(member, cluster, compared) if member.readable_db and member.readable_db.sound else 0
         if writes:
-            what = "is no member any more, and has a db that may hold what the others do not,"
+            description = "is no longer a member, but its db may have writes that the other members lack,"
             index = member.readable_db.applied_index if member.readable_db else 0
-            out.append(
+            divergent.append(
                 DivergentWrites(
-                    names=(member.name,), fork=max(index - writes, 0) + 1, last=index, writes=writes, what=what
+                    names=(member.name,), fork=max(index - writes, 0) + 1, last=index, writes=writes, what=description
                 )
             )
-    return tuple(out)
+    return tuple(divergent)
 
 
 def _of_its_own(member: MemberEvidence, cluster: ClusterView, compared: Sequence[Comparison]) -> int:
-    """How many writes a restored db may hold that no disk of the cluster does: those behind the last revision up to which it is
-    known to hold the same as one of theirs."""
+    """Return an upper bound on the writes in the member's db after the last revision it shares with the cluster."""
     shared = _shared(member, cluster, compared)
     last = member.readable_db.last_revision if member.readable_db else 0
     return revision_bumps.writes_between(shared, last, revision_bumps.of_member(member))
 
 
 def _shared(member: MemberEvidence, cluster: ClusterView, compared: Sequence[Comparison]) -> int:
-    """The last revision up to which a db is known to hold the same as one of the cluster; 1, an empty store, where nothing is."""
-    own = {other.name for other in cluster.counted} - cluster.db_checks.contradicted - set(cluster.diverged)
+    """Return the last revision up to which the member's db is known to match a trusted db of the cluster.
+
+    If no match is known, return 1, the revision of an empty store.
+    """
+    trusted = {other.name for other in cluster.counted} - cluster.db_checks.contradicted - set(cluster.diverged)
     shared = 1
     for comparison in compared:
-        mine = [stand.value for stand in comparison.stands if stand.member == member.name]
-        theirs = {stand.value for stand in comparison.stands if stand.member in own}
-        if comparison.of_records and mine and mine[0] in theirs:
+        own_values = [result.value for result in comparison.stands if result.member == member.name]
+        cluster_values = {result.value for result in comparison.stands if result.member in trusted}
+        if comparison.of_records and own_values and own_values[0] in cluster_values:
             shared = max(shared, comparison.records_up_to)
     return shared
 
 
-def _from(log: LogEvidence, index: int) -> tuple[int, int]:
-    """The last entry of a log, and how many from one on may be writes."""
-    end = max([log.last_index, *(run.last for run in log.unreadable)])
-    untold = [IndexRange(first=index, last=min(end, log.classified_above))] if index <= log.classified_above else []
-    return end, count(union(within(log.possible_writes, index, end), within(log.unreadable, index, end), untold))
+def _from(wal: LogEvidence, index: int) -> tuple[int, int]:
+    """Return the last index of ``wal``, and an upper bound on its writes from entry ``index`` on."""
+    end = max([wal.last_index, *(entries.last for entries in wal.unreadable)])
+    unclassified = (
+        [IndexRange(first=index, last=min(end, wal.classified_above))] if index <= wal.classified_above else []
+    )
+    return end, count(union(within(wal.possible_writes, index, end), within(wal.unreadable, index, end), unclassified))
 
 
 def index_counted(member: MemberEvidence, cluster: ClusterView) -> int:
-    """The index up to which a db's data goes, as far as it may move the yardstick: 0 for one that is not sound, or that
-    something contradicts."""
+    """Return the applied index of the member's db, or 0 if the db is missing, damaged or contradicted."""
     if member.readable_db is None or not member.readable_db.sound:
         return 0
     if member.name in cluster.diverged or member.name in cluster.db_checks.unfit:

@@ -1,5 +1,7 @@
-"""Why there may be acknowledged writes that no surveyed disk shows. Each was in the logs of a majority of voters, so it is in
-one of those that were read, once they are half of them; what else the disks tell may refute that each kept what it had.
+"""Find reasons why there may be acknowledged writes that no surveyed disk shows.
+
+Every acknowledged write was in the WALs of a majority of voters, so reading at least half of the voters' WALs finds it.
+This argument fails if too few WALs were read, or if other evidence shows that a disk has lost data.
 """
 
 from collections.abc import Sequence
@@ -16,46 +18,52 @@ from requorum.verdict.codes import Doubt, Reason
 
 
 def unproven(cluster: ClusterView, forks: Sequence[Fork]) -> Doubt | None:
-    """Why there may be acknowledged writes that no surveyed disk shows; None when there cannot be."""
+    """Return a doubt if the voters' WALs do not prove that they contain every acknowledged write."""
     if not cluster.voters:
-        return Reason("no-voter-set", "no log tells who votes")
-    before = _before_forks(cluster, forks)
-    founders = force_new_cluster.founders_of((*cluster.counted, *cluster.rivals))
-    for voter_set in (*cluster.standing, *before):
-        read = cluster.read(voter_set.voters) | _removed_since(cluster, voter_set)
-        if voter_set in before:  # what other histories hold is counted, wherever it leads
-            read |= force_new_cluster.tell_all(cluster.rivals, voter_set.voters, founders)
-        if len(read) < enough(len(voter_set.voters)):
+        return Reason("no-voter-set", "no WAL shows which members are voters")
+    pre_fork_sets = _before_forks(cluster, forks)
+    initial_ids = force_new_cluster.founders_of((*cluster.counted, *cluster.rivals))
+    for voter_set in (*cluster.standing, *pre_fork_sets):
+        read_ids = cluster.read(voter_set.voters) | _removed_since(cluster, voter_set)
+        if voter_set in pre_fork_sets:  # writes on other timelines are part of the loss, so their WALs count as read
+            read_ids |= force_new_cluster.tell_all(cluster.rivals, voter_set.voters, initial_ids)
+        if len(read_ids) < enough(len(voter_set.voters)):
             return Reason(
                 "too-few-wals",
-                f"{len(read)} of {len(voter_set.voters)} voters' logs were read to their end, "
-                f"{needed(enough(len(voter_set.voters)))}: what only the others hold cannot be known",
+                f"{len(read_ids)} of {len(voter_set.voters)} voters' WALs were read to the end, but "
+                f"{needed(enough(len(voter_set.voters)))}: the other voters may have had more writes",
             )
     return _committed_elsewhere(cluster, forks) or _applied_elsewhere(cluster)
 
 
 def _applied_elsewhere(cluster: ClusterView) -> Doubt | None:
-    """That a db which is ahead of its own log, or has none, has applied what the history that is followed does not have, or what
-    too few of its voters' logs go on to: it was committed, and disks went back in time, or were emptied."""
-    head = cluster.head.wal if cluster.head is not None and cluster.head.wal else None
-    if head is None:
+    """Return a doubt if a db has applied an entry that this timeline lacks or that too few voters' WALs reach.
+
+    An applied entry was committed, so disks must have been rolled back or wiped. Only dbs that are ahead of their own
+    WAL, or have no WAL, are checked.
+    """
+    head_wal = cluster.head.wal if cluster.head is not None and cluster.head.wal else None
+    if head_wal is None:
         return None
     for holder in cluster.counted:
-        db, own = holder.db, holder.log
+        db, wal = holder.db, holder.log
         if not isinstance(db, DbEvidence) or not db.sound:
             continue
-        if isinstance(own, LogEvidence) and own.last_index >= db.applied_index:
+        if isinstance(wal, LogEvidence) and wal.last_index >= db.applied_index:
             continue
         if holder.name in cluster.db_checks.contradicted or holder.name in cluster.diverged:
             continue
-        later = min((run.first for run in head.runs if run.term > db.term), default=0) if db.term else 0
-        if later and later <= db.applied_index:
+        next_term_index = (
+            min((entries.first for entries in head_wal.runs if entries.term > db.term), default=0) if db.term else 0
+        )
+        if next_term_index and next_term_index <= db.applied_index:
             return Reason(
                 "committed-on-other-timeline",
-                f"{holder.name}'s db is at entry {db.applied_index} of term {db.term}, and the highest log is of a later term "
-                f"from entry {later} on: both were committed, and what else was lost nobody knows",
+                f"two timelines were committed, so more writes may have been lost: {holder.name}'s db is at "
+                f"entry {db.applied_index} in term {db.term}, but the most up-to-date WAL is in a later term "
+                f"from entry {next_term_index} on",
             )
-        short = {
+        lacking = {
             member_id(member): member.name
             for member in cluster.counted
             if member_id(member) in cluster.voters
@@ -63,103 +71,120 @@ def _applied_elsewhere(cluster: ClusterView) -> Doubt | None:
             and member.wal.last_index < db.applied_index
             and not may_have_reached(member, db.applied_index)
         }
-        if len(cluster.voters) - len(short) < majority(len(cluster.voters)):
+        if len(cluster.voters) - len(lacking) < majority(len(cluster.voters)):
             return Reason(
                 "applied-beyond-wals",
-                f"{holder.name}'s db is at entry {db.applied_index}, so a majority held it, but the logs of "
-                f"{' and '.join(sorted(short.values()))} end before it: disks went back in time, or were emptied",
+                f"some disks were rolled back or wiped: {holder.name}'s db has applied entry "
+                f"{db.applied_index}, so a quorum once had that entry, but the WAL ends before it on "
+                f"{' and '.join(sorted(lacking.values()))}",
             )
     return None
 
 
 def _removed_since(cluster: ClusterView, voter_set: VoterSet) -> set[int]:
-    """Voters of a set that were removed later, and whose logs hold this history up to their removal and beyond no end of it:
-    what they held is known."""
-    head = cluster.head.wal if cluster.head is not None and cluster.head.wal else None
-    out = set()
+    """Return the IDs of the voters in ``voter_set`` that were removed later and whose WALs still count as read.
+
+    Such a WAL was read to the end, includes the member's removal, and is no longer than the most up-to-date WAL.
+    """
+    head_wal = cluster.head.wal if cluster.head is not None and cluster.head.wal else None
+    voter_ids = set()
     for member in cluster.gone:
-        number = member_id(member)
-        if head is None or number not in voter_set.voters or member.wal is None:
+        voter_id = member_id(member)
+        if head_wal is None or voter_id not in voter_set.voters or member.wal is None:
             continue
-        gone = next(
-            (later.index for later in head.voter_sets if later.index > voter_set.index and number not in later.voters),
+        removed_at = next(
+            (
+                later.index
+                for later in head_wal.voter_sets
+                if later.index > voter_set.index and voter_id not in later.voters
+            ),
             0,
         )
-        if gone and gone <= member.wal.last_index <= head.last_index and read_to_end(member):
-            out.add(number)
-    return out
+        if removed_at and removed_at <= member.wal.last_index <= head_wal.last_index and read_to_end(member):
+            voter_ids.add(voter_id)
+    return voter_ids
 
 
 def _committed_elsewhere(cluster: ClusterView, forks: Sequence[Fork]) -> Doubt | None:
-    """That of two histories one was committed by voters whose logs tell the other now, or that were emptied: then disks went back
-    in time, and what they had held besides nobody knows. None where it was committed without them. One that was forced to be
-    alone shows itself that it threw its end away."""
-    every = (*cluster.counted, *cluster.rivals)
-    for knows in every:
-        if knows.wal is None:
+    """Return a doubt if an entry can only have been committed by voters that are now wiped or on another timeline.
+
+    Those disks have lost data, and their earlier contents are unknown. A member started with ``--force-new-cluster`` is
+    exempt, because its WAL shows that it discarded its last entries.
+    """
+    members = (*cluster.counted, *cluster.rivals)
+    for holder in members:
+        if holder.wal is None:
             continue
-        commit = knows.wal.commit
-        others = [member for member in every if member is not knows and _lacks(member, knows, forks)]
-        if not any((member in cluster.rivals) != (knows in cluster.rivals) for member in others):
-            continue  # whoever lags in the history that is followed, or led it once, is looked at elsewhere
-        sets = [*knows.wal.voter_sets[:1], *(one for one in knows.wal.voter_sets if one.index <= commit)]
+        commit = holder.wal.commit
+        others = [member for member in members if member is not holder and _lacks(member, holder, forks)]
+        if not any((member in cluster.rivals) != (holder in cluster.rivals) for member in others):
+            continue  # wal_checks handles lagging members and deposed leaders within one timeline
+        sets = [
+            *holder.wal.voter_sets[:1],
+            *(voter_set for voter_set in holder.wal.voter_sets if voter_set.index <= commit),
+        ]
         voters = sets[-1].voters if sets else ()
-        without = {
+        lacking = {
             member_id(member): member.name
             for member in others
             if member_id(member) in voters and member.wal and not force_new_cluster.forced(member.wal)[0]
         }
-        if voters and len(voters) - len(without) < majority(len(voters)):
+        if voters and len(voters) - len(lacking) < majority(len(voters)):
             return Reason(
                 "committed-on-other-timeline",
-                f"{knows.name} knows entry {commit} to be committed, so a majority held it, but "
-                f"{' and '.join(sorted(without.values()))} hold another history now: disks went back in time, or were emptied, "
-                f"and what else was on them nobody knows",
+                f"some disks were rolled back or wiped, and their earlier contents are unknown: {holder.name} "
+                f"records entry {commit} as committed, so a quorum once had that entry, but the WAL now follows "
+                f"a different timeline on {' and '.join(sorted(lacking.values()))}",
             )
     return None
 
 
-def _lacks(member: MemberEvidence, knows: MemberEvidence, forks: Sequence[Fork]) -> bool:
-    """Whether a log has not got what another knows to be committed."""
-    if member.wal is None or knows.wal is None:
+def _lacks(member: MemberEvidence, holder: MemberEvidence, forks: Sequence[Fork]) -> bool:
+    """Return whether the WAL of ``member`` lacks an entry that ``holder`` records as committed."""
+    if member.wal is None or holder.wal is None:
         return False
-    if 0 < fork_of(member, knows, forks) <= knows.wal.commit:
+    if 0 < fork_of(member, holder, forks) <= holder.wal.commit:
         return True
-    return member.wal.last_index < knows.wal.commit and not may_have_reached(member, knows.wal.commit)
+    return member.wal.last_index < holder.wal.commit and not may_have_reached(member, holder.wal.commit)
 
 
 def _before_forks(cluster: ClusterView, forks: Sequence[Fork]) -> tuple[VoterSet, ...]:
-    """Who voted where other histories leave this one: a history that has made its own voters proves nothing by them."""
+    """Return the voter set that applied just before each fork point.
+
+    Voter sets that a timeline created after the fork prove nothing about the other timelines.
+    """
     if cluster.head is None or cluster.head.wal is None:
         return ()
-    out = []
+    pre_fork_sets = []
     for rival in cluster.rivals:
         index = fork_of(rival, cluster.head, forks)
         before = [voter_set for voter_set in cluster.head.wal.voter_sets if voter_set.index < index]
-        out += before[-1:]
-    return tuple(out)
+        pre_fork_sets += before[-1:]
+    return tuple(pre_fork_sets)
 
 
 def supported(cluster: ClusterView, forks: Sequence[Fork]) -> bool:
-    """Whether a majority of those who voted before other histories left this one holds it."""
-    bases = _before_forks(cluster, forks)
-    return bool(bases) and all(
-        len(cluster.read(voter_set.voters)) >= majority(len(voter_set.voters)) for voter_set in bases
+    """Return whether this timeline is on a majority of the members that were voters before each fork point."""
+    pre_fork_sets = _before_forks(cluster, forks)
+    return bool(pre_fork_sets) and all(
+        len(cluster.read(voter_set.voters)) >= majority(len(voter_set.voters)) for voter_set in pre_fork_sets
     )
 
 
 def before_its_commit(cluster: ClusterView, reached: int) -> Doubt | None:
-    """That a log ends, with nothing broken there, before an entry which its own member knew to be committed, and no disk has:
-    what came behind that entry nobody knows. ``reached``: the last entry that is known from elsewhere."""
-    with_logs = [member for member in cluster.counted if member.wal]
-    ends = [max([log.last_index, *(run.last for run in log.unreadable)]) for log in map(_log, with_logs)]
-    for member in with_logs:
+    """Return a doubt if a WAL records a commit index that no disk reaches and that no damaged WAL tail can hide.
+
+    ``reached`` is the last index known from other evidence.
+    """
+    with_wals = [member for member in cluster.counted if member.wal]
+    ends = [max([wal.last_index, *(entries.last for entries in wal.unreadable)]) for wal in map(_log, with_wals)]
+    for member in with_wals:
         commit = _log(member).commit
-        if commit > max([reached, *ends]) and not any(may_have_reached(other, commit) for other in with_logs):
+        if commit > max([reached, *ends]) and not any(may_have_reached(other, commit) for other in with_wals):
             return Reason(
                 "commit-beyond-wals",
-                f"{member.name} knew entry {commit} to be committed, and every log ends before it: they were cut, or put back, "
-                f"and nobody knows what came after",
+                f"the WALs were truncated or rolled back, so later writes are unknown: {member.name} records "
+                f"entry {commit} as committed, but every WAL ends before it",
             )
     return None
 
@@ -170,9 +195,12 @@ def _log(member: MemberEvidence) -> LogEvidence:
 
 
 def behind_a_cut(cluster: ClusterView, told: int) -> tuple[int, Doubt | None]:
-    """What a db holds that nothing else tells (``told``: the revision that all else comes to), because etcd's own repair has cut
-    off the end of its log: to what is left of that it looks altered."""
-    held = [
+    """Find a db that has writes which etcd's own repair truncated from its WAL.
+
+    Such a db looks altered when it is compared with the rest of that WAL. Return its revision and a doubt if it is
+    ahead of ``trusted_revision``, the highest revision from all other evidence. Otherwise return (0, None).
+    """
+    candidates = [
         (member.readable_db.last_revision, member.name)
         for member in cluster.counted
         if member.readable_db
@@ -180,52 +208,58 @@ def behind_a_cut(cluster: ClusterView, told: int) -> tuple[int, Doubt | None]:
         and member.leftovers
         and any(file.kind == CUT_OFF_LOG for file in member.leftovers.files)
     ]
-    revision, name = max(held, default=(0, ""))
+    revision, name = max(candidates, default=(0, ""))
     if revision <= told:
         return 0, None
     return revision, (
         Reason(
             "db-ahead-of-repair",
-            f"etcd has cut off the end of {name}'s log, and its db goes on to revision {revision}: what else was in that end, "
-            f"nobody knows",
+            f"etcd truncated {name}'s WAL, but the db continues to revision {revision}; the truncated entries "
+            "may have included more writes",
         )
     )
 
 
-def removed_member_ahead(cluster: ClusterView, reach: int) -> Doubt | None:
-    """Find a removed member whose db is beyond ``reach``, the highest revision that the cluster's own disks lead to.
+def removed_member_ahead(cluster: ClusterView, max_revision: int) -> Doubt | None:
+    """Return a doubt if a removed member's db is ahead of ``max_revision``, the highest on the cluster's own disks.
 
-    A member that leaves in the ordinary way is never ahead, so it was forced out, or it ran on other data.
+    A member that was removed normally is never ahead, so this one was forced out or ran on different data.
     """
     for member in cluster.gone:
-        if member.readable_db and member.readable_db.sound and member.readable_db.last_revision > reach:
+        if member.readable_db and member.readable_db.sound and member.readable_db.last_revision > max_revision:
             return Reason(
                 "removed-member-ahead",
                 f"{member.name} was removed from the cluster, but its db is at revision {member.readable_db.last_revision} "
-                f"and the remaining members reach only {reach}",
+                f"and the remaining members reach only {max_revision}",
             )
     return None
 
 
-def beyond_the_logs(cluster: ClusterView, last: int, reach: int) -> Doubt | None:
-    """That a db without a log goes further than all that is followed, by its index (beyond entry ``last``) and by its revision
-    (beyond ``reach``), and holds other records: it was put there, and served since."""
+def beyond_the_logs(cluster: ClusterView, last: int, max_revision: int) -> Doubt | None:
+    """Return a doubt if a diverged db without a WAL is ahead of both entry ``last`` and ``max_revision``.
+
+    Such a db was copied into place and then served clients.
+    """
     for member in cluster.counted:
         db = member.db
         if member.wal or not isinstance(db, DbEvidence) or not db.sound:
             continue
-        if member.name in cluster.diverged and db.consistent_index > last and db.revision > reach:
+        if member.name in cluster.diverged and db.consistent_index > last and db.revision > max_revision:
             return Reason(
                 "db-beyond-wals",
-                f"{member.name}'s db holds other records, and goes on to entry {db.consistent_index} and revision {db.revision}, "
-                f"where all others end before: what was acknowledged there, no log tells",
+                f"{member.name}'s db has different records and is ahead of all other members (entry "
+                f"{db.consistent_index}, revision {db.revision}); no WAL shows which writes that member "
+                "acknowledged",
             )
     return None
 
 
-def before_a_restore(cluster: ClusterView, members: Sequence[MemberEvidence], reach: int) -> Doubt | None:
-    """Whether data from before a restore lies beside these disks, and may hold more than they do. A restore makes new ids, so
-    its entries cannot be compared with these logs; that it is of the same members their peer URLs tell."""
+def before_a_restore(cluster: ClusterView, members: Sequence[MemberEvidence], max_revision: int) -> Doubt | None:
+    """Return a doubt if a leftover directory from before a restore may be ahead of ``max_revision``.
+
+    A restore assigns new IDs, so the old entries cannot be compared with the current WALs. The peer URLs show whether
+    the directory belonged to the same members.
+    """
     if not any(member.wal and member.wal.restored_at for member in cluster.counted):
         return None
     urls = {
@@ -236,44 +270,49 @@ def before_a_restore(cluster: ClusterView, members: Sequence[MemberEvidence], re
         for peer in part.peers
         for url in peer.peer_urls
     }
-    # A restore without flags records localhost. The configurations still have the members' URLs; without any, the port tells.
+    # A restore without flags records localhost as the peer URL, so also match by port and by the configured URLs.
     ports = {url.rpartition(":")[2] for url in urls if url.startswith("http://localhost:")}
     urls |= {url for member in members if member.known_config for url in member.known_config.peer_urls}
-    found = [
-        (folder.revision + max(folder.last_index - folder.consistent_index, 0), member.name, folder.path)
+    candidates = [
+        (directory.revision + max(directory.last_index - directory.consistent_index, 0), member.name, directory.path)
         for member in members
         if member.leftovers
-        for folder in member.leftovers.folders
-        if folder.cluster_id not in (0, cluster.cluster_id) and not folder.note
-        if any(url in urls or url.rpartition(":")[2] in ports for url in folder.urls)
+        for directory in member.leftovers.folders
+        if directory.cluster_id not in (0, cluster.cluster_id) and not directory.note
+        if any(url in urls or url.rpartition(":")[2] in ports for url in directory.urls)
     ]
-    revision, name, path = max(found, default=(0, "", ""))
-    if revision <= reach:
+    revision, name, path = max(candidates, default=(0, "", ""))
+    if revision <= max_revision:
         return None
     return Reason(
         "data-before-restore",
-        f"{name}'s {path} holds data of these members from before they were restored, perhaps up to revision {revision}, and "
-        f"their disks end at {reach}",
+        f"{path} on {name} contains these members' data from before a restore, possibly up to revision "
+        f"{revision}, but their data dirs end at revision {max_revision}",
     )
 
 
 def own_words(cluster: ClusterView, what: Literal["index", "revision"]) -> tuple[int, str]:
-    """How far the members that count had come, by what their etcds wrote in their own logs since they were started last, and
-    whose words those are; 0 where none says anything. One that runs has gone on since its files were read; one that was made
-    anew in its first term has not been started since, and one that wrote under another id was another member then (a recovery
-    that was rolled back). A power-off certificate in force counts as their word."""
-    found = [
-        (getattr(member.leftovers.written, what), f"{member.name}'s etcd ({member.leftovers.written.where})")
+    """Return the highest commit index or revision in the server logs and the active shutdown record, and its origin.
+
+    Return 0 if none is recorded. Only lines logged since etcd last started are used. A member's server log is skipped
+    if:
+
+    - the member is running, so it has advanced since its files were read;
+    - its WAL is still in term 1, so it was re-created and has not been started since;
+    - the log has a different member ID, as it does after a recovery was rolled back.
+    """
+    marks = [
+        (getattr(member.leftovers.written, what), f"{member.name}'s server log ({member.leftovers.written.where})")
         for member in cluster.counted
         if member.leftovers
         and member.wal
         and member.wal.last_term > 1
         and member.leftovers.written.member_id == member.wal.member_id
-        and member.name not in cluster.db_checks.forced  # a cluster of one commits by itself
+        and member.name not in cluster.db_checks.forced  # a one-member cluster commits without the others
         and not runs_now(member)
     ]
-    certificate = shutdown_record.in_force(cluster.counted)
-    if certificate and certificate.cluster_id == cluster.cluster_id and not any(map(runs_now, cluster.counted)):
-        reached = [disk.commit if what == "index" else disk.revision for disk in certificate.disks]
-        found.append((max(reached, default=0), f"the power-off certificate of {shutdown_record.when(certificate)}"))
-    return max(found, default=(0, ""))
+    record = shutdown_record.in_force(cluster.counted)
+    if record and record.cluster_id == cluster.cluster_id and not any(map(runs_now, cluster.counted)):
+        reached = [disk.commit if what == "index" else disk.revision for disk in record.disks]
+        marks.append((max(reached, default=0), f"the shutdown record of {shutdown_record.when(record)}"))
+    return max(marks, default=(0, ""))

@@ -1,4 +1,4 @@
-"""Why the highest log holds every acknowledged write, or why that is not proven: the proof as a value."""
+"""Build the proof that the most up-to-date WAL has every acknowledged write, or record why there is no proof."""
 
 from collections.abc import Sequence
 from dataclasses import replace
@@ -12,36 +12,36 @@ from requorum.verdict.codes import Reason, text_of
 from requorum.verdict.loss.baseline import LossBaseline, behind
 from requorum.verdict.model import Loss, QuorumProof, WalSummary
 
-ASSUMPTION = "assumed: each disk kept what it had fsynced"
+ASSUMPTION = "assuming that each disk kept all fsynced data"
 
 
 def basis(newest: LossBaseline, cluster: ClusterView) -> QuorumProof | None:
-    """What the logs prove; None where there is no log."""
-    logs = [(member, member.wal) for member in cluster.counted if member.wal]
+    """Return the quorum proof for the cluster's WALs, or None if no WAL is left."""
+    wals = [(member, member.wal) for member in cluster.counted if member.wal]
     if newest.log is None:
         return None
-    highest, excluded = newest.log, cluster.wal_checks.excluded
-    witnesses = tuple(
+    head_wal, excluded = newest.log, cluster.wal_checks.excluded
+    summaries = tuple(
         WalSummary(
             member=member.name,
             votes=member_id(member) in cluster.voters,
-            term=log.last_term,
-            index=log.last_index,
+            term=wal.last_term,
+            index=wal.last_index,
             to_end=read_to_end(member),
-            unreadable=log.unreadable,
-            agrees_to=last_shared(log.runs, highest.runs),
+            unreadable=wal.unreadable,
+            agrees_to=last_shared(wal.runs, head_wal.runs),
             excluded=text_of(excluded.get(member.name)),
             excluded_code=excluded[member.name].code if member.name in excluded else "",
         )
-        for member, log in logs
+        for member, wal in wals
     )
-    committed = max([log.commit for _, log in logs] + [known_commit(member) for member, _ in logs], default=0)
+    committed = max([wal.commit for _, wal in wals] + [known_commit(member) for member, _ in wals], default=0)
     return QuorumProof(
-        follows=next(member.name for member, log in logs if log is highest),
+        follows=next(member.name for member, wal in wals if wal is head_wal),
         voters=len(cluster.voters),
         needed=enough(len(cluster.voters)),
         read=len(cluster.read(cluster.voters)),
-        witnesses=witnesses,
+        witnesses=summaries,
         unproven=text_of(newest.doubted),
         unproven_code=newest.doubted.code if newest.doubted else "",
         assumption=_assumption(cluster.wal_checks.suspects),
@@ -50,13 +50,13 @@ def basis(newest: LossBaseline, cluster: ClusterView) -> QuorumProof | None:
         apart_code=newest.apart.code if newest.apart else "",
         committed=committed,
         may_surface=behind(newest, committed)[0] if committed < newest.last else 0,
-        elsewhere=tuple(aside.text for aside in (*newest.aside, *newest.strangers) if aside.writes),
-        lost_elsewhere=sum(aside.writes for aside in (*newest.aside, *newest.strangers)),
+        elsewhere=tuple(divergent.text for divergent in (*newest.aside, *newest.strangers) if divergent.writes),
+        lost_elsewhere=sum(divergent.writes for divergent in (*newest.aside, *newest.strangers)),
     )
 
 
 def start_loss(found: QuorumProof | None) -> Loss:
-    """What is lost where the members start on their own disks."""
+    """Return the loss if the members are started as is, on their own disks."""
     loss = Loss(at_most=0, exact=True, why=(), unproven="")
     if found is None:
         return loss
@@ -69,4 +69,4 @@ def start_loss(found: QuorumProof | None) -> Loss:
 
 
 def _assumption(suspects: Sequence[str]) -> str:
-    return f"assumed: each disk but {' and '.join(suspects)}'s kept what it had fsynced" if suspects else ASSUMPTION
+    return f"{ASSUMPTION}, except on {' and '.join(suspects)}" if suspects else ASSUMPTION

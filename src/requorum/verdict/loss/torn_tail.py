@@ -1,8 +1,8 @@
-"""The end of a log that a power cut tore: entries that its member had not on its disk yet, and that nobody else ever had.
+"""Discard WAL tails that were torn by a power cut and cannot have been acknowledged.
 
-A disk writes the pages of one write in any order, so a hole may have whole records behind it. Where half of the voters' logs
-were read to an end before that, no majority held what lies there, and nobody was told that it was written: it is no loss, and no
-reason to rebuild what can start.
+A disk persists the pages of one write in any order, so intact records may follow a hole. If at least half of the
+voters' WALs were read to the end and stop before those entries, no quorum had them and no client received an
+acknowledgment. They are then neither a loss nor a reason to rebuild a cluster that can start.
 """
 
 from dataclasses import replace
@@ -20,71 +20,81 @@ from requorum.verdict.model import Finding
 
 
 def taken_off(survey: Survey, cluster: ClusterView) -> tuple[Survey, tuple[Finding, ...]]:
-    """The survey without such ends, and what is said of them; as it is where there are none."""
+    """Return the survey with unacknowledged torn WAL tails removed, and a finding for each removed tail."""
     findings = []
     for member in cluster.counted:
         if member.wal is None or runs_now(member):
             continue
         if last := _last_heard(member, member.wal, cluster):
             text = (
-                f"what its log holds behind entry {last} is damaged, and no other voter has any of it: nobody was told that it "
-                f"was written"
+                f"the WAL is damaged after entry {last}, but those entries were never acknowledged: no other "
+                "voter has any of them"
             )
             findings.append(Finding(code="torn-tail", level="info", subject=member.name, text=text))
-            members = tuple(_ending_at(one, last) if one is member else one for one in survey.members)
-            merged = tuple(one for one in survey.merged if one.tail.to_index <= last)
+            members = tuple(_ending_at(other, last) if other is member else other for other in survey.members)
+            merged = tuple(other for other in survey.merged if other.tail.to_index <= last)
             survey = replace(survey, members=members, merged=merged)
     return survey, tuple(findings)
 
 
 def _last_heard(holder: MemberEvidence, log: LogEvidence, cluster: ClusterView) -> int:
-    """The last entry of a log that anybody else has, where what comes behind it is damaged and was never acknowledged;
-    0 for anything else."""
+    """Return the index after which ``wal`` is damaged and was never acknowledged, or 0 if that cannot be shown.
+
+    The index is the last entry of the most up-to-date WAL among the other members.
+    """
     others = [
         member.wal
         for member in cluster.counted
         if member is not holder and member.name not in cluster.wal_checks.excluded and member.wal
     ]
-    best = max((other.last for other in others), default=(0, 0))
-    ends = max([log.last_index, *(run.last for run in log.unreadable)])
-    damaged = unreadable_behind(holder, best[1]) or not log.end_is_read
+    others_last = max((other.last for other in others), default=(0, 0))
+    end_index = max([log.last_index, *(entries.last for entries in log.unreadable)])
+    damaged = unreadable_behind(holder, others_last[1]) or not log.end_is_read
     if (
-        ends <= best[1]
+        end_index <= others_last[1]
         or not damaged
-        or not any(run.term == best[0] and run.first <= best[1] <= run.last for run in log.runs)
+        or not any(
+            entries.term == others_last[0] and entries.first <= others_last[1] <= entries.last for entries in log.runs
+        )
     ):
         return 0
     may_have_held = {
         member_id(member)
         for member in cluster.counted
-        if unreadable_behind(member, best[1]) or may_have_reached(member, best[1] + 1)
+        if unreadable_behind(member, others_last[1]) or may_have_reached(member, others_last[1] + 1)
     }
     for voter_set in (*cluster.standing, *cluster.voter_sets):
         if len(cluster.read(voter_set.voters) - may_have_held - {member_id(holder)}) < enough(len(voter_set.voters)):
             return 0
-    known = [own_words(cluster, "index")[0], *(other.commit for other in (log, *others))]
-    known += [max(known_commit(member), index_counted(member, cluster)) for member in cluster.counted]
-    return best[1] if max(known) <= best[1] else 0
+    commit_indexes = [own_words(cluster, "index")[0], *(other.commit for other in (log, *others))]
+    commit_indexes += [max(known_commit(member), index_counted(member, cluster)) for member in cluster.counted]
+    return others_last[1] if max(commit_indexes) <= others_last[1] else 0
 
 
 def _ending_at(member: MemberEvidence, last: int) -> MemberEvidence:
-    log, tail = member.log, member.tail
-    assert isinstance(log, LogEvidence)
-    runs = tuple(
-        TermRange(first=run.first, last=min(run.last, last), term=run.term) for run in log.runs if run.first <= last
+    wal, replay = member.log, member.tail
+    assert isinstance(wal, LogEvidence)
+    term_ranges = tuple(
+        TermRange(first=entries.first, last=min(entries.last, last), term=entries.term)
+        for entries in wal.runs
+        if entries.first <= last
     )
-    log = replace(
-        log,
-        runs=runs,
-        last_term=runs[-1].term,
+    wal = replace(
+        wal,
+        runs=term_ranges,
+        last_term=term_ranges[-1].term,
         last_index=last,
-        possible_writes=within(log.possible_writes, 0, last),
-        unreadable=within(log.unreadable, 0, last),
-        voter_sets=tuple(voter_set for voter_set in log.voter_sets if voter_set.index <= last),
+        possible_writes=within(wal.possible_writes, 0, last),
+        unreadable=within(wal.unreadable, 0, last),
+        voter_sets=tuple(voter_set for voter_set in wal.voter_sets if voter_set.index <= last),
     )
-    if isinstance(tail, ReplayResult) and tail.to_index > last and member.readable_db:
-        revision = point_on(tail, member.readable_db, last).revision
-        tail = replace(
-            tail, to_index=last, to_term=runs[-1].term, revision=revision, writes=within(tail.writes, 0, last)
+    if isinstance(replay, ReplayResult) and replay.to_index > last and member.readable_db:
+        revision = point_on(replay, member.readable_db, last).revision
+        replay = replace(
+            replay,
+            to_index=last,
+            to_term=term_ranges[-1].term,
+            revision=revision,
+            writes=within(replay.writes, 0, last),
         )
-    return replace(member, log=log, tail=tail)
+    return replace(member, log=wal, tail=replay)
