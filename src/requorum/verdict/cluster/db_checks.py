@@ -1,7 +1,7 @@
-"""What a db claims, held against what can be checked.
+"""Check each db against its WAL, its own records and the other members.
 
-bbolt has no page checksums: index, term, revision, members of a db are claims. Each is held against the log beside it,
-against its own records, and against the other members. What contradicts is named, and counts for nothing.
+bbolt has no page checksums, so a db's index, term, revision and member list can be silently wrong. A db that fails a
+check is reported and is not trusted.
 """
 
 import re
@@ -24,12 +24,17 @@ from requorum.verdict.model import Finding
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class DbChecks:
-    """``refuted`` dbs count for nothing, and are a source of last resort at best; ``unfit`` ones hold good records, but must
-    not be started: each with the reason. ``altered`` are those of the unfit in which some record is another than was written:
-    what is built on them may be wrong in more than that. ``elsewhere`` are those of the refuted whose records are all in the db
-    of a member that counts, too: nothing is lost with them. ``alone`` are those that were restored from a snapshot
-    which the others do not hold, each with the reason. ``joined`` are those that were restored beside the others, and have taken
-    their entries since; ``forced`` those that were made a cluster of their own, and whose logs do not tell what they did then."""
+    """The members whose dbs failed a check. Each dict maps a member name to the reason.
+
+    - ``rejected``: the db is not used as evidence, and is at best a source of last resort.
+    - ``unstartable``: the records are usable, but etcd must not be started on the db.
+    - ``altered``: unstartable dbs in which a record differs from what was written. A replay onto them may spread the
+      error.
+    - ``redundant``: rejected dbs whose records all exist in a trusted db, so that discarding them loses nothing.
+    - ``restored_alone``: the db was restored from a snapshot whose data the other members lack.
+    - ``restored_and_joined``: the member was restored separately, and then received entries from the others.
+    - ``forced``: the member was forced into a new cluster, and its WAL does not show what it wrote afterward.
+    """
 
     refuted: dict[str, str]
     unfit: dict[str, str]
@@ -41,192 +46,217 @@ class DbChecks:
 
     @property
     def apart(self) -> Doubt | None:
-        """Which of them may have acknowledged what the others do not hold, and why; None where none has."""
-        for name, why in self.alone.items():
-            return Reason("restored-alone", f"{name}: {why}")
+        """The reason why a member with a failed db may have acknowledged writes that the others lack, or None."""
+        for name, reason in self.alone.items():
+            return Reason("restored-alone", f"{name}: {reason}")
         if self.joined:
-            # A write that is bound to a condition, as each of Kubernetes' is, may have been done there and nowhere else.
+            # A conditional write may have succeeded on this member only, and every Kubernetes write is conditional.
             return Reason(
                 "restored-member-joined",
-                f"{' and '.join(self.joined)} ran with the others on data that was put there, or restored from a snapshot: what "
-                f"clients were told there, the others may not hold",
+                f"{' and '.join(self.joined)} ran in the cluster on copied or restored data, and may have "
+                "acknowledged writes that the other members lack",
             )
         if self.forced:
             return Reason(
                 "forced-member",
-                f"{' and '.join(self.forced)} threw all others out (--force-new-cluster?), and the log does not tell what was "
-                f"written there since: it may have been acknowledged",
+                f"{' and '.join(self.forced)} removed all other members (possibly with `--force-new-cluster`), "
+                "and may since have acknowledged writes that the WAL does not show",
             )
         return None
 
     @property
     def contradicted(self) -> frozenset[str]:
-        """The members of whose dbs something contradicts."""
+        """The names of the members whose dbs are rejected or unstartable."""
         return frozenset((*self.refuted, *self.unfit))
 
     def findings(self) -> tuple[Finding, ...]:
-        """What there is to say of them."""
+        """Return a finding for each db that failed a check."""
         return tuple(
-            Finding(
-                code="db-contradicted", level="danger", subject=name, text=f"its db contradicts what is checked: {why}"
-            )
-            for name, why in {**self.unfit, **self.refuted}.items()
+            Finding(code="db-contradicted", level="danger", subject=name, text=f"failed a consistency check: {reason}")
+            for name, reason in {**self.unfit, **self.refuted}.items()
         )
 
 
 def check(
     members: Sequence[MemberEvidence], compared: Sequence[Comparison] = (), removed: Sequence[str] = ()
 ) -> DbChecks:
-    """Hold the dbs of members that count against their logs, their records and each other. ``removed``: members that are none any
-    more, whose dbs are what this history wrote."""
-    refuted: dict[str, str] = {}
-    unfit: dict[str, str] = {}
+    """Check the dbs of ``members`` against their WALs, their own records and each other.
+
+    ``removed`` names the removed members whose dbs were verified against this timeline's WAL.
+    """
+    rejected: dict[str, str] = {}
+    unstartable: dict[str, str] = {}
     altered: dict[str, str] = {}
     for member in members:
         db = member.readable_db
         if not isinstance(db, DbEvidence):
             continue
-        footing = db.alignment if db.alignment else None
-        if footing is not None and footing.kind == "refuted":
-            refuted[member.name] = f"this log did not make it ({footing.why})"
-        elif footing is not None and footing.kind == "altered":
-            altered[member.name] = unfit[member.name] = f"the log says that it was altered ({footing.why})"
-        elif footing is not None and footing.kind == "moved":
-            where = "behind" if db.consistent_index < footing.index else "ahead of"
-            unfit[member.name] = (
-                f"its index {db.consistent_index} is {where} its data, which goes up to entry {footing.index} ({footing.why})"
+        alignment = db.alignment if db.alignment else None
+        if alignment is not None and alignment.kind == "refuted":
+            rejected[member.name] = f"the db was not produced by this WAL ({alignment.why})"
+        elif alignment is not None and alignment.kind == "altered":
+            altered[member.name] = unstartable[member.name] = (
+                f"the db contains data that differs from what the WAL wrote ({alignment.why})"
             )
-        elif footing is not None and footing.kind == "unclear":
-            unfit[member.name] = (
-                f"its index {db.consistent_index} is not where its data ends: that is at entry {footing.index} or a later one "
-                f"that wrote the same ({footing.why})"
+        elif alignment is not None and alignment.kind == "moved":
+            direction = "behind" if db.consistent_index < alignment.index else "ahead of"
+            unstartable[member.name] = (
+                f"the db's consistent index {db.consistent_index} is {direction} its data, which ends at entry "
+                f"{alignment.index} ({alignment.why})"
             )
-        elif not (footing is not None and footing.kind in ("records", "start")):
-            why = _beyond_all(member, members)
-            if why:
-                refuted[member.name] = why
-        why = _restored_beside(member, members)
-        if why:
-            refuted[member.name] = why
-        why = _compacted(member, members)
-        if why:
-            refuted[member.name] = why
-        why = _names_others(member, db)
-        if why and footing is not None and footing.kind in ("records", "moved", "unclear"):
-            unfit.setdefault(member.name, why)
-        elif why:
-            refuted.setdefault(member.name, f"this log did not make it ({why})")
-        why = _term(member) or _storage(db)
-        if why:
-            unfit.setdefault(member.name, why)
+        elif alignment is not None and alignment.kind == "unclear":
+            unstartable[member.name] = (
+                f"the db's consistent index {db.consistent_index} does not match its data, which ends at entry "
+                f"{alignment.index} or at a later entry with identical writes ({alignment.why})"
+            )
+        elif not (alignment is not None and alignment.kind in ("records", "start")):
+            reason = _beyond_all(member, members)
+            if reason:
+                rejected[member.name] = reason
+        reason = _restored_beside(member, members)
+        if reason:
+            rejected[member.name] = reason
+        reason = _compacted(member, members)
+        if reason:
+            rejected[member.name] = reason
+        reason = _names_others(member, db)
+        if reason and alignment is not None and alignment.kind in ("records", "moved", "unclear"):
+            unstartable.setdefault(member.name, reason)
+        elif reason:
+            rejected.setdefault(member.name, f"the db was not produced by this WAL ({reason})")
+        reason = _term(member) or _storage(db)
+        if reason:
+            unstartable.setdefault(member.name, reason)
     sound = [
-        member for member in members if member.readable_db and member.readable_db.sound and member.name not in refuted
+        member for member in members if member.readable_db and member.readable_db.sound and member.name not in rejected
     ]
-    for name, why in (*_outvoted(sound), *_compacted_otherwise(sound)):
-        unfit.setdefault(name, why)
+    for name, reason in (*_outvoted(sound), *_compacted_otherwise(sound)):
+        unstartable.setdefault(name, reason)
     return DbChecks(
-        refuted=refuted,
-        unfit={name: why for name, why in unfit.items() if name not in refuted},
-        altered={name: why for name, why in altered.items() if name not in refuted},
+        refuted=rejected,
+        unfit={name: reason for name, reason in unstartable.items() if name not in rejected},
+        altered={name: reason for name, reason in altered.items() if name not in rejected},
         elsewhere=frozenset(
             member.name
             for member in members
-            if member.name in refuted
+            if member.name in rejected
             and member.readable_db
             and _elsewhere(
                 member.name,
                 member.readable_db,
                 compared,
-                {*removed, *(other.name for other in members)} - {*refuted, *altered},
+                {*removed, *(other.name for other in members)} - {*rejected, *altered},
             )
         ),
         alone={
-            member.name: why
+            member.name: reason
             for member in members
-            if member.name in refuted
-            and (why := _restored_alone(member, [other for other in members if other.name not in refuted], compared))
+            if member.name in rejected
+            and (
+                reason := _restored_alone(member, [other for other in members if other.name not in rejected], compared)
+            )
         },
-        joined=tuple(member.name for member in members if _joined(member, members, refuted.get(member.name, ""))),
+        joined=tuple(member.name for member in members if _joined(member, members, rejected.get(member.name, ""))),
         forced=tuple(member.name for member in members if _threw_others_out(member, members)),
     )
 
 
 def _threw_others_out(member: MemberEvidence, members: Sequence[MemberEvidence]) -> bool:
-    """Whether a db says that members were removed that vote by the others' highest log, and the log beside it does not come so
-    far: a db lags behind what was acknowledged."""
-    db, log = member.db, member.log
+    """Return whether the member's db marks current voters as removed, and its WAL is missing or incomplete.
+
+    The voters come from the most up-to-date WAL of the other members. A db lags behind the acknowledged writes, so
+    without a complete WAL the member's last writes are unknown.
+    """
+    db, wal = member.db, member.log
     others = [other.wal for other in members if other is not member and other.wal]
-    highest = max((other for other in others if other.voter_sets), key=lambda other: other.last, default=None)
-    if highest is None or not isinstance(db, DbEvidence) or not set(highest.voter_sets[-1].voters) & set(db.removed):
+    head_wal = max((other for other in others if other.voter_sets), key=lambda other: other.last, default=None)
+    if head_wal is None or not isinstance(db, DbEvidence) or not set(head_wal.voter_sets[-1].voters) & set(db.removed):
         return False
-    return not (isinstance(log, LogEvidence) and log.end_is_read and log.last_index >= db.consistent_index)
+    return not (isinstance(wal, LogEvidence) and wal.end_is_read and wal.last_index >= db.consistent_index)
 
 
-def _joined(member: MemberEvidence, members: Sequence[MemberEvidence], why: str) -> bool:
-    """Whether a disk that was restored beside the others, or whose db is of another life than any log that is left, has taken
-    entries since: every member's own comes first, and those are no client's."""
-    log, db = member.log, member.db
-    if isinstance(log, LogEvidence):
+def _joined(member: MemberEvidence, members: Sequence[MemberEvidence], reason: str) -> bool:
+    """Return whether a member received entries after it was restored separately or given a db of another incarnation.
+
+    The bootstrap entries, one per member, do not count, because they are not client writes.
+    """
+    wal, db = member.log, member.db
+    if isinstance(wal, LogEvidence):
         others = [other.log for other in members if other is not member]
-        return bool(restored_beside(log, others)) and log.last_index > (log.restored_at or 0)
+        return bool(restored_beside(wal, others)) and wal.last_index > (wal.restored_at or 0)
     if not isinstance(db, DbEvidence) or not db.sound:
         return False
-    refuted = db.alignment is not None and db.alignment.kind == "refuted"
-    restored = refuted or bool(_restored_beside(member, members))
-    return bool(why) and restored and db.consistent_index > founded(members)
+    rejected = db.alignment is not None and db.alignment.kind == "refuted"
+    restored = rejected or bool(_restored_beside(member, members))
+    return bool(reason) and restored and db.consistent_index > founded(members)
 
 
 def _restored_alone(member: MemberEvidence, others: Sequence[MemberEvidence], compared: Sequence[Comparison]) -> str:
-    """Why the others do not hold what a disk was restored from: they began with nothing, and have not come so far since, or came
-    there with other records. Where a backup was restored on one member, and the others were started empty, it is on that one."""
-    saved = restored_with(member, founded(others))
+    """Explain why ``others`` lack the snapshot that ``member`` was restored from, or return an empty string.
+
+    This happens when a backup is restored on one member and the others are started empty. They have then either not
+    reached the snapshot's revision, or reached it with different records.
+    """
+    snapshot_revision = restored_with(member, founded(others))
     reached = max(map(_at_most, others), default=0)
-    empty = all(other.readable_db.revision < 2 for other in others if other.readable_db)
-    if reached and empty and member.wal is None and _at_most(member) > 1:
-        return f"it comes to revision {_at_most(member)}, its log is gone, and the dbs of the others hold nothing yet"
-    if not saved or not reached or not _restored_beside(member, others):
-        return ""
-    if saved > reached:
+    others_empty = all(other.readable_db.revision < 2 for other in others if other.readable_db)
+    if reached and others_empty and member.wal is None and _at_most(member) > 1:
         return (
-            f"it was restored from a snapshot of revision {saved} or later, and the others, which began with nothing, have come "
-            f"to {reached} only: they do not hold what is in it"
+            f"the db reaches revision {_at_most(member)} and has no WAL, while the other members' dbs are still empty"
         )
-    if empty:
+    if not snapshot_revision or not reached or not _restored_beside(member, others):
+        return ""
+    if snapshot_revision > reached:
         return (
-            "it was restored from a snapshot, and the dbs of the others, which began with nothing, hold nothing yet that could "
-            "be compared with it"
+            "the db was restored from a snapshot that the other members lack: the snapshot is at revision "
+            f"{snapshot_revision} or later, but they started empty and have only reached revision {reached}"
+        )
+    if others_empty:
+        return (
+            "the db was restored from a snapshot, but the other members started empty and their dbs have no "
+            "records to compare it with yet"
         )
     names = {other.name for other in others}
     for comparison in compared:
-        mine = [stand.value for stand in comparison.stands if stand.member == member.name]
-        theirs = {stand.value for stand in comparison.stands if stand.member in names}
-        if 1 < comparison.records_up_to <= saved and mine and theirs and mine[0] not in theirs:
+        own_values = [result.value for result in comparison.stands if result.member == member.name]
+        other_values = {result.value for result in comparison.stands if result.member in names}
+        if (
+            1 < comparison.records_up_to <= snapshot_revision
+            and own_values
+            and other_values
+            and own_values[0] not in other_values
+        ):
             return (
-                f"it was restored from a snapshot, and up to revision {comparison.records_up_to} that holds other records than "
-                f"the others, which began with nothing"
+                "the db was restored from a snapshot, but the other members started empty and have different "
+                f"records up to revision {comparison.records_up_to}"
             )
     return ""
 
 
 def _at_most(member: MemberEvidence) -> int:
-    """The revision that a member's disk comes to at most, as far as it was written; 0 where its db tells none."""
+    """Return the highest revision of the member's db and WAL replay, minus any revision bump. Return 0 without a sound
+    db.
+    """
     if member.readable_db is None or not member.readable_db.sound:
         return 0
     return max(member.readable_db.revision, member.replay.revision if member.replay else 0) - member.readable_db.bumped
 
 
 def _elsewhere(name: str, db: DbEvidence, compared: Sequence[Comparison], others: Collection[str]) -> bool:
-    """Whether one of ``others`` had the same records when it was at this db's revision."""
+    """Return whether one of ``others`` has the same records as ``db`` up to that db's revision."""
     for comparison in compared:
-        values = {stand.member: stand.value for stand in comparison.stands}
+        values = {result.member: result.value for result in comparison.stands}
         if name in values and comparison.records_up_to == db.revision:
             return any(values.get(other) == values[name] for other in others)
     return False
 
 
 def restored_beside(log: LogEvidence | Unknown, others: Sequence[LogEvidence | Unknown]) -> str:
-    """Why a disk was restored from a snapshot beside others that go on: with the cluster's own token the ids are the same,
-    and so are the members' entries, but the others' logs say what the store held behind those: nothing."""
+    """Return a message if this WAL starts from a restore while another WAL of the same cluster starts empty.
+
+    Otherwise return an empty string. A restore with the cluster's own token produces the same IDs and bootstrap
+    entries, so only the initial contents of the store distinguish the two.
+    """
     if not isinstance(log, LogEvidence) or not log.restored_at:
         return ""
     if any(
@@ -234,48 +264,52 @@ def restored_beside(log: LogEvidence | Unknown, others: Sequence[LogEvidence | U
         for other in others
     ):
         return (
-            f"it was restored from a snapshot at entry {log.restored_at}, where other members' logs begin with nothing"
+            f"the member was restored from a snapshot at entry {log.restored_at}, but other members' WALs start "
+            "from an empty store"
         )
     return ""
 
 
 def _restored_beside(member: MemberEvidence, members: Sequence[MemberEvidence]) -> str:
-    """The same of a disk, also where only its db is left."""
+    """Return a message if the member was restored while others started empty. Use its db if it has no WAL."""
     others = [other.log for other in members if other is not member]
     if isinstance(member.log, LogEvidence) or not restored_with(member, founded(members)):
         return restored_beside(member.log, others)
     if any(isinstance(other, LogEvidence) and other.restored_at == 0 for other in others):
-        return "it was restored from a snapshot, where other members' logs begin with nothing"
+        return "the member was restored from a snapshot, but other members' WALs start from an empty store"
     return ""
 
 
 def _beyond_all(member: MemberEvidence, members: Sequence[MemberEvidence]) -> str:
-    """An index that no log reaches, of a db that holds no more than others: nothing corroborates it."""
+    """Return a message if the db's index is ahead of every WAL although its revision is not ahead of the other members."""
     assert member.readable_db
-    logs = [other.wal for other in members if other.wal]
-    ends = [max([log.last_index, log.commit, *(run.last for run in log.unreadable)]) for log in logs]
+    wals = [other.wal for other in members if other.wal]
+    ends = [max([wal.last_index, wal.commit, *(entries.last for entries in wal.unreadable)]) for wal in wals]
     if not ends or member.readable_db.consistent_index <= max(ends):
         return ""
-    others = [
+    revisions = [
         other.readable_db.revision
         for other in members
         if other.readable_db and other is not member and other.readable_db.consistent_index <= max(ends)
     ]
-    others += [
+    revisions += [
         other.replay.revision
         for other in members
         if other.replay and other is not member and other.replay.to_index <= max(ends)
     ]
-    if not others or member.readable_db.revision > max(others):
+    if not revisions or member.readable_db.revision > max(revisions):
         return ""
     return (
-        f"its index {member.readable_db.consistent_index} lies beyond every log (they end at {max(ends)}), and its revision "
-        f"{member.readable_db.revision} does not"
+        f"the db's consistent index {member.readable_db.consistent_index} is past the end of every WAL (entry "
+        f"{max(ends)}), but its revision {member.readable_db.revision} is not ahead of the other members"
     )
 
 
 def _compacted(member: MemberEvidence, members: Sequence[MemberEvidence]) -> str:
-    """A compaction that its records do not bear out: etcd would open the store at that revision."""
+    """Return a message if the db's compact revision is after its last record and no WAL or other db confirms it.
+
+    etcd would open the store at that revision.
+    """
     assert member.readable_db
     db = member.readable_db
     if db.revision == db.last_revision or (db.last_revision < 2 and db.revision < 2):
@@ -287,38 +321,49 @@ def _compacted(member: MemberEvidence, members: Sequence[MemberEvidence]) -> str
         for other in members
     ):
         return ""
-    return f"it says that it was compacted at revision {db.revision}, and its last record is of revision {db.last_revision}"
+    return (
+        f"the db is marked as compacted at revision {db.revision}, but its last record is at revision "
+        f"{db.last_revision}"
+    )
 
 
 def _names_others(member: MemberEvidence, db: DbEvidence) -> str:
-    """That none of the members in a db is one of the log beside it. Every restore of three members ends at entry 3, so the index
-    does not tell two restores apart; and etcd 3.6 and later die where the log changes a member that the db does not have."""
+    """Return a message if the member lists of the db and the WAL have no member in common.
+
+    The index cannot distinguish two restores, because every three-member restore ends at entry 3. Also, etcd 3.6 and
+    later crash if the WAL changes a member that the db does not list.
+    """
     if member.wal is None:
         return ""
-    known = {number for voter_set in member.wal.voter_sets for number in (*voter_set.voters, *voter_set.learners)}
-    known |= set(member.wal.founders)
-    named = {peer.id for peer in db.peers}
-    return "it names other members than the log" if known and named and not known & named else ""
+    wal_ids = {peer_id for voter_set in member.wal.voter_sets for peer_id in (*voter_set.voters, *voter_set.learners)}
+    wal_ids |= set(member.wal.founders)
+    db_ids = {peer.id for peer in db.peers}
+    return "the db and the WAL list different members" if wal_ids and db_ids and not wal_ids & db_ids else ""
 
 
 def _term(member: MemberEvidence) -> str:
-    """A term that the log's entry at its index does not have: etcd would not save its index any more."""
+    """Return a message if the db's term contradicts the WAL. With a wrong term, etcd would stop saving its consistent
+    index.
+    """
     assert member.readable_db
     if not member.readable_db.term or member.wal is None:
         return ""
     index = member.readable_db.consistent_index
-    term = next((run.term for run in member.wal.runs if run.first <= index <= run.last), 0)
+    term = next((entries.term for entries in member.wal.runs if entries.first <= index <= entries.last), 0)
     if term and term != member.readable_db.term:
-        return f"it says that entry {index} is of term {member.readable_db.term}, the log says {term}"
+        return f"entry {index} has term {member.readable_db.term} in the db, but term {term} in the WAL"
     if not term and member.readable_db.term > member.wal.last_term > 0:
-        return f"it is of term {member.readable_db.term}, the log ends in term {member.wal.last_term}"
+        return f"the db is at term {member.readable_db.term}, but the WAL ends in term {member.wal.last_term}"
     return ""
 
 
 def _storage(db: DbEvidence) -> str:
-    """Why a db's storage version cannot be what an etcd wrote; empty where it can. etcd 3.6 and later do not start on another
-    major version, or on one that they do not know. It is the cluster's version, or the one before while that is being raised.
-    etcd's source: storage/schema/migration.go and monitor.go."""
+    """Return a message if etcd cannot have written the db's storage version.
+
+    The storage version equals the cluster version, or is one minor version lower during an upgrade. etcd 3.6 and later
+    refuse to start on an unknown version or another major version. See storage/schema/migration.go and monitor.go in
+    etcd.
+    """
     if not db.storage_version:
         return ""
     stored, cluster = (
@@ -326,91 +371,112 @@ def _storage(db: DbEvidence) -> str:
     )
     if stored and (not cluster or 0 <= int(cluster[1]) - int(stored[1]) <= 1):
         return ""
-    return f"its storage version {db.storage_version!r} is none that goes with the cluster's, {db.cluster_version or 'unknown'}"
+    return (
+        f"the db's storage version {db.storage_version!r} is not valid for the cluster version "
+        f"({db.cluster_version or 'unknown'})"
+    )
 
 
 def _compacted_otherwise(members: Sequence[MemberEvidence]) -> list[tuple[str, str]]:
-    """Dbs that say they were compacted at a revision that no other db and no log names, while two others agree on one, and no
-    entry in between can have made the difference. etcd would go on compacting at that revision."""
+    """Return (member name, reason) for each db with an implausible compact revision.
+
+    A compact revision is implausible if no other db or WAL has it, two other dbs agree on a different one, and no entry
+    between them explains the difference. etcd would resume compacting at the wrong revision.
+    """
     dbs = {member.name: member.readable_db for member in members if member.readable_db}
-    logs = [member.wal for member in members if member.wal]
-    told = {revision for log in logs for revision in log.compactions}
+    wals = [member.wal for member in members if member.wal]
+    wal_compactions = {revision for wal in wals for revision in wal.compactions}
     votes = Counter(db.compact_revision for db in dbs.values())
-    out = []
+    outliers = []
     for name, db in dbs.items():
-        if votes[db.compact_revision] > 1 or db.compact_revision in told:
+        if votes[db.compact_revision] > 1 or db.compact_revision in wal_compactions:
             continue
         others = [other for other in dbs.values() if votes[other.compact_revision] > 1]
-        if any(_cannot_be(db, other, told, logs) for other in others):
+        if any(_cannot_be(db, other, wal_compactions, wals) for other in others):
             revision = others[0].compact_revision
-            out.append(
-                (name, f"it says that it was compacted at revision {db.compact_revision}, others were at {revision}")
+            outliers.append(
+                (name, f"the db's compact revision is {db.compact_revision}, but other members have {revision}")
             )
-    return out
+    return outliers
 
 
-def _cannot_be(db: DbEvidence, other: DbEvidence, told: Collection[int], logs: Sequence[LogEvidence]) -> bool:
-    """Whether no entry between two dbs can have compacted the one and not the other: a store is only compacted further up, and
-    where a log tells of all these entries, it tells of their compactions."""
+def _cannot_be(
+    db: DbEvidence, other: DbEvidence, wal_compactions: Collection[int], wals: Sequence[LogEvidence]
+) -> bool:
+    """Return whether no entry between the indexes of two dbs can explain their different compact revisions.
+
+    The compact revision never decreases, and a WAL that covers all entries between the two lists their compactions.
+    """
     first, last = sorted((db.consistent_index, other.consistent_index))
     lower, higher = (db, other) if db.consistent_index <= other.consistent_index else (other, db)
     if lower.compact_revision > higher.compact_revision:
         return True
-    known = any(
-        log.classified_above <= first and log.last_index >= last and len(log.compactions) < MOST_COMPACTIONS
-        for log in logs
+    covered = any(
+        wal.classified_above <= first and wal.last_index >= last and len(wal.compactions) < MOST_COMPACTIONS
+        for wal in wals
     )
-    return known and higher.compact_revision not in told
+    return covered and higher.compact_revision not in wal_compactions
 
 
 _Facts = Callable[[DbEvidence], Hashable]
 _SHARED: tuple[tuple[str, _Facts, bool], ...] = (
     ("cluster version", lambda db: db.cluster_version, False),
-    ("users and roles", lambda db: db.auth_enabled, False),
-    ("members", lambda db: frozenset((peer.id, peer.name, peer.peer_urls, peer.learner) for peer in db.peers), True),
+    ("authentication setting", lambda db: db.auth_enabled, False),
     (
-        "configuration",
+        "member list",
+        lambda db: frozenset((peer.id, peer.name, peer.peer_urls, peer.learner) for peer in db.peers),
+        True,
+    ),
+    (
+        "raft configuration",
         lambda db: (frozenset(db.configuration[0]), frozenset(db.configuration[1])) if db.configuration[0] else None,
         True,
     ),
 )
-"""What the dbs of one cluster have in common, unless an entry that changes it lies between them; None where one does not say:
-etcd 3.4 keeps no configuration in its db, and in an upgrade it runs beside 3.5. The flag marks facts about membership."""
+"""The metadata on which the dbs of a cluster agree, unless an entry between their indexes changes it.
+
+Each item is (label, getter, whether it concerns membership). A getter returns None if the db lacks the value: etcd 3.4
+stores no raft configuration in its db, and runs alongside 3.5 during an upgrade.
+"""
 
 
 def _outvoted(members: Sequence[MemberEvidence]) -> list[tuple[str, str]]:
-    """Dbs that say something else of the cluster than a majority of at least three."""
+    """Return (member name, reason) for each db whose metadata differs from the majority's. This needs at least three
+    dbs.
+    """
     dbs = {member.name: member.readable_db for member in members if member.readable_db}
     if len(dbs) < 3 or _changed_between(members):
         return []
-    apart = {member.name for member in members if _knows_more_members(member, members)}
-    out = []
-    for what, fact, of_membership in _SHARED:
-        votes = Counter(said for db in dbs.values() if (said := fact(db)) is not None)
-        value, most = votes.most_common(1)[0] if votes else (None, 0)
-        if len(votes) > 1 and 2 * most > len(dbs):
-            out += [
-                (name, f"its {what} is another than that of most members")
+    with_extra_members = {member.name for member in members if _knows_more_members(member, members)}
+    outliers = []
+    for label, getter, is_membership in _SHARED:
+        votes = Counter(db_value for db in dbs.values() if (db_value := getter(db)) is not None)
+        value, vote_count = votes.most_common(1)[0] if votes else (None, 0)
+        if len(votes) > 1 and 2 * vote_count > len(dbs):
+            outliers += [
+                (name, f"the db's {label} differs from the majority's")
                 for name, db in dbs.items()
-                if fact(db) not in (value, None) and not (name in apart and of_membership)
+                if getter(db) not in (value, None) and not (name in with_extra_members and is_membership)
             ]
-    return out
+    return outliers
 
 
 def _knows_more_members(member: MemberEvidence, members: Sequence[MemberEvidence]) -> bool:
-    """Whether a db is ahead of every log, and names all members that they do, and more: that somebody joined is told by entries
-    which are gone, with disks that were emptied or went back in time."""
-    logs = [other.wal for other in members if other.wal and other.wal.voter_sets]
-    if member.readable_db is None or not logs:
+    """Return whether the member's db is ahead of every WAL and lists a strict superset of their members.
+
+    The entries that added the extra members were then lost when disks were wiped or rolled back.
+    """
+    wals = [other.wal for other in members if other.wal and other.wal.voter_sets]
+    if member.readable_db is None or not wals:
         return False
-    highest = max(logs, key=lambda log: log.last)
-    named = {peer.id for peer in member.readable_db.peers}
-    known = {*highest.voter_sets[-1].voters, *highest.voter_sets[-1].learners}
-    return member.readable_db.consistent_index > max(log.last_index for log in logs) and named > known
+    head_wal = max(wals, key=lambda wal: wal.last)
+    db_ids = {peer.id for peer in member.readable_db.peers}
+    wal_ids = {*head_wal.voter_sets[-1].voters, *head_wal.voter_sets[-1].learners}
+    return member.readable_db.consistent_index > max(wal.last_index for wal in wals) and db_ids > wal_ids
 
 
 def _changed_between(members: Sequence[MemberEvidence]) -> bool:
-    """Whether an entry between the members' indexes may have changed what they have in common."""
+    """Return whether an entry between the dbs' consistent indexes may have changed the members, versions or users."""
     indexes = [member.readable_db.consistent_index for member in members if member.readable_db]
     changes = [index for member in members if member.wal for index in member.wal.shared_changes]
     return any(min(indexes) < index <= max(indexes) for index in changes)

@@ -1,7 +1,8 @@
-"""A member that was made a cluster of its own: what its log tells of that, and what nobody may know any more. Pure.
+"""Detect a member that was started with ``--force-new-cluster``, and decide whether it may have dropped writes.
 
-``--force-new-cluster`` throws all other voters out, and with them what the member does not know to be committed: a majority of
-those others may have acknowledged it. Its own history is then proven by itself alone, which proves nothing of that.
+The flag removes all other voters and discards the entries that the member does not know to be committed. A quorum of
+the former voters may have acknowledged those entries. The member is a quorum by itself afterward, but that proves
+nothing about them.
 """
 
 from collections.abc import Iterable, Sequence
@@ -16,8 +17,12 @@ from requorum.verdict.codes import Doubt, Reason
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ForcedSplit:
-    """Who voted ``before`` a member was alone, from entry ``index`` on (0 where that is not told), and ``how`` it came to be
-    alone, in words."""
+    """Evidence that a member was forced into a one-member cluster.
+
+    - ``former_voters``: the IDs of the voters before the split.
+    - ``description``: the verb phrase that follows the member's name in messages.
+    - ``index``: the first entry of the split, or 0 if it is unknown.
+    """
 
     before: tuple[int, ...]
     how: str
@@ -25,149 +30,175 @@ class ForcedSplit:
 
 
 def parting(member: MemberEvidence, others: Iterable[MemberEvidence]) -> ForcedSplit | None:
-    """How a member came to be alone, if not by the book: it threw all others out at once, or its log begins when it was alone
-    already, and another disk of its cluster does not know of that."""
-    log = member.log
-    if not isinstance(log, LogEvidence) or not log.voter_sets or log.voter_sets[-1].voters != (log.member_id,):
+    """Return evidence that the member became the only voter by force, or None if there is none.
+
+    Either its WAL removes all other voters at once, or it is already the only voter when its WAL begins and another
+    disk of the cluster has no record of the change.
+    """
+    wal = member.log
+    if not isinstance(wal, LogEvidence) or not wal.voter_sets or wal.voter_sets[-1].voters != (wal.member_id,):
         return None
-    index, before = forced(log)
+    index, former_voters = forced(wal)
     if index:
-        who = "the other one" if len(before) == 2 else f"{len(before) - 1} others"
+        removed = "the other voter" if len(former_voters) == 2 else f"all {len(former_voters) - 1} other voters at once"
         return ForcedSplit(
-            before=before, how=f"threw {who} out at once at entry {index}, as --force-new-cluster does", index=index
+            before=former_voters, how=f"removed {removed} at entry {index}, as `--force-new-cluster` does", index=index
         )
-    begins = log.voter_sets[0]
-    if len(log.voter_sets) > 1 or begins.index <= 1:
-        return None  # its log tells: they were removed one by one, or it was founded alone
+    first_set = wal.voter_sets[0]
+    if len(wal.voter_sets) > 1 or first_set.index <= 1:
+        return None  # the others were removed one by one, or the member was bootstrapped alone
     for other in others:
-        its = other.log
-        if isinstance(its, LogEvidence) and its.cluster_id == log.cluster_id and its.voter_sets and other is not member:
-            voters = its.voter_sets[-1].voters
-            if {log.member_id, its.member_id} <= set(voters) and len(voters) > 1 and its.last_index < begins.index:
-                when = f"since before entry {begins.index}, where its log begins"
-                return ForcedSplit(before=voters, how=f"has been alone {when}, and {other.name} does not know of it")
+        other_wal = other.log
+        if (
+            isinstance(other_wal, LogEvidence)
+            and other_wal.cluster_id == wal.cluster_id
+            and other_wal.voter_sets
+            and other is not member
+        ):
+            voters = other_wal.voter_sets[-1].voters
+            if (
+                {wal.member_id, other_wal.member_id} <= set(voters)
+                and len(voters) > 1
+                and other_wal.last_index < first_set.index
+            ):
+                since = f"since before its WAL begins (entry {first_set.index})"
+                return ForcedSplit(
+                    before=voters, how=f"has been the only voter {since}, but {other.name} has no record of that change"
+                )
     return None
 
 
 def forced(log: LogEvidence) -> tuple[int, tuple[int, ...]]:
-    """The entry from which on a log throws all other voters out, one in each entry, at the very end of a term, and who voted
-    before: what ``--force-new-cluster`` writes before it starts; learners may stay. (0, ()) where it does not.
+    """Find the entries that ``--force-new-cluster`` writes. Return their first index and the former voters, or (0, ()).
 
-    An operator who removes members one by one leaves the same only if the last one is restarted before its cluster has written
-    anything. etcd's source: etcdserver/raft.go, restartAsStandaloneNode and createConfChangeEnts.
+    They remove all other voters, one per entry, at the very end of a term. Learners may remain. Removing the members by
+    hand leaves the same pattern only if the last member is restarted before any further write. See
+    restartAsStandaloneNode and createConfChangeEnts in etcd's etcdserver/raft.go.
     """
     sets = log.voter_sets
     if len(sets) < 2 or sets[-1].voters != (log.member_id,):
         return 0, ()
-    size = [len(voter_set.voters) + len(voter_set.learners) for voter_set in sets]
+    sizes = [len(voter_set.voters) + len(voter_set.learners) for voter_set in sets]
     first = len(sets) - 1
     while first > 1 and sets[first - 1].index == sets[first].index - 1 and log.member_id in sets[first - 1].voters:
-        if size[first - 2] != size[first - 1] + 1:
+        if sizes[first - 2] != sizes[first - 1] + 1:
             break
         first -= 1
-    before = sets[first - 1].voters
-    at_an_end = any(run.last == sets[-1].index for run in log.runs) and log.last_index > sets[-1].index
-    if log.member_id not in before or size[first - 1] - size[-1] != len(sets) - first or not at_an_end:
+    former_voters = sets[first - 1].voters
+    ends_term = any(entries.last == sets[-1].index for entries in log.runs) and log.last_index > sets[-1].index
+    if log.member_id not in former_voters or sizes[first - 1] - sizes[-1] != len(sets) - first or not ends_term:
         return 0, ()
-    return sets[first].index, before
+    return sets[first].index, former_voters
 
 
 def tell_all(members: Iterable[MemberEvidence], voters: Sequence[int], founders: Iterable[int]) -> set[int]:
-    """The voters whose logs show all that they have ever acknowledged: read to their end, and neither begun anew, nor restored,
-    nor cut by being forced."""
-    known = set(founders)
+    """Return the IDs of the ``voters`` whose WALs show everything that they ever acknowledged.
+
+    Such a WAL was read to the end, and was not re-created, restored separately or truncated by ``--force-new-cluster``.
+    """
+    initial_ids = set(founders)
     members = tuple(members)
-    logs = [member.log for member in members]
+    wals = [member.log for member in members]
     return {
-        log.member_id
+        wal.member_id
         for member in members
-        if isinstance(log := member.log, LogEvidence)
-        and log.member_id in voters
+        if isinstance(wal := member.log, LogEvidence)
+        and wal.member_id in voters
         and read_to_end(member)
-        and not log.blank
-        and not (log.born_term > 1 and log.member_id in known)
-        and not restored_beside(log, logs)
-        and not forced(log)[0]
+        and not wal.blank
+        and not (wal.born_term > 1 and wal.member_id in initial_ids)
+        and not restored_beside(wal, wals)
+        and not forced(wal)[0]
     }
 
 
 def founders_of(members: Iterable[MemberEvidence]) -> set[int]:
-    """The members that the logs name as their cluster's first."""
-    return {number for member in members if member.wal for number in member.wal.founders}
+    """Return the IDs of the cluster's initial members, according to the WALs."""
+    return {peer_id for member in members if member.wal for peer_id in member.wal.founders}
 
 
-def _goes_on(member: MemberEvidence, found: ForcedSplit, head: MemberEvidence) -> bool:
-    """Whether one of those that voted before holds entries behind the parting that the other never had."""
-    log, its = member.log, head.log
-    if not isinstance(log, LogEvidence) or not isinstance(its, LogEvidence) or log.member_id not in found.before:
+def _goes_on(member: MemberEvidence, split: ForcedSplit, head: MemberEvidence) -> bool:
+    """Return whether ``member`` is a former voter with entries, from the split on, that ``head`` never received."""
+    wal, head_wal = member.log, head.log
+    if not isinstance(wal, LogEvidence) or not isinstance(head_wal, LogEvidence) or wal.member_id not in split.before:
         return False
     return any(
-        term_run.last >= found.index
+        entries.last >= split.index
         and not any(
-            run.term == term_run.term and run.last >= found.index for run in its.runs if run.first <= term_run.last
+            head_entries.term == entries.term and head_entries.last >= split.index
+            for head_entries in head_wal.runs
+            if head_entries.first <= entries.last
         )
-        for term_run in log.runs
+        for entries in wal.runs
     )
 
 
 def unproven(cluster: ClusterView, members: Sequence[MemberEvidence]) -> Doubt | None:
-    """Why acknowledged writes may be gone that the head of a history threw away: too few of those that voted before are there
-    to show what else they had. Where they hold anything behind it, that is another history."""
+    """Return a doubt if the most up-to-date member was forced into a new cluster and may have dropped acknowledged
+    writes.
+
+    To rule that out, enough former voters must have complete WALs. Any entries that they have after the split belong to
+    another timeline.
+    """
     head = cluster.head
-    ours = [
+    others = [
         member
         for member in members
         if member.wal and member.wal.cluster_id == cluster.cluster_id and member is not head
     ]
-    found = parting(head, ours) if head is not None else None
-    if found is None or head is None:
+    split = parting(head, others) if head is not None else None
+    if split is None or head is None:
         return None
-    committed = max(found.index - 1, *(member.wal.commit for member in ours if member.wal), 0)
-    short = sorted(
+    committed = max(split.index - 1, *(member.wal.commit for member in others if member.wal), 0)
+    lacking = sorted(
         member.name
-        for member in ours
+        for member in others
         if member.wal
-        and member.wal.member_id in found.before
+        and member.wal.member_id in split.before
         and member.wal.end_is_read
         and member.wal.last_index < committed
         and not forced(member.wal)[0]
     )
-    if len(found.before) - len(short) < majority(len(found.before)):
+    if len(split.before) - len(lacking) < majority(len(split.before)):
         return Reason(
             "forced-member",
-            f"{head.name} {found.how}, and of those that voted before, {' and '.join(short)} end before entry {committed}, which "
-            f"a majority held: disks went back in time, and nobody knows what else was on them",
+            f"{head.name} {split.how}; some former voters' disks were rolled back and their earlier contents "
+            f"are unknown: a quorum once had entry {committed}, but the WAL ends before it on "
+            f"{' and '.join(lacking)}",
         )
-    read = tell_all(ours, found.before, founders_of(members))
-    more = [member for member in ours if found.index and _goes_on(member, found, head)]
-    without = read - {member.wal.member_id for member in more if member.wal}
-    if more and len(found.before) - len(without) >= majority(len(found.before)):
+    complete = tell_all(others, split.before, founders_of(members))
+    ahead = [member for member in others if split.index and _goes_on(member, split, head)]
+    not_ahead = complete - {member.wal.member_id for member in ahead if member.wal}
+    if ahead and len(split.before) - len(not_ahead) >= majority(len(split.before)):
         return Reason(
             "forced-member",
-            f"{head.name} {found.how}, and {' and '.join(sorted(member.name for member in more))} held entries from there on "
-            f"that it never had: nobody voted for its own terms",
+            f"{head.name} {split.how}; later entries on {' and '.join(sorted(member.name for member in ahead))} "
+            f"never reached {head.name}, and no quorum elected it in its later terms",
         )
-    wanted = enough(len(found.before))
-    if len(read) >= wanted:
+    required = enough(len(split.before))
+    if len(complete) >= required:
         return None
     return Reason(
         "forced-member",
-        f"{head.name} {found.how}: what it did not know to be committed then is gone from it; of those that voted before, "
-        f"{len(read)} can tell what that was, and {wanted} are needed",
+        f"{head.name} {split.how}; it discarded any entries that it did not know to be committed, and too few "
+        f"former voters have a complete WAL to show which ({len(complete)} found, {required} needed)",
     )
 
 
 def serves_alone(stopped: Sequence[MemberEvidence], led: Sequence[MemberEvidence]) -> str:
-    """How a member that serves alone came to be alone, while disks of others are there that may hold more; empty where it did
-    not, or nobody's are."""
+    """Describe a serving member that may have been forced into a one-member cluster, or return an empty string.
+
+    The member is reported only if a stopped member may have writes that it lacks.
+    """
     for member in led:
-        found = parting(member, stopped)
-        if found is None or member.status is None or len(member.status.members) != 1:
+        split = parting(member, stopped)
+        if split is None or member.status is None or len(member.status.members) != 1:
             continue
-        others = [other for other in stopped if other.wal is None or other.wal.member_id in found.before]
+        others = [other for other in stopped if other.wal is None or other.wal.member_id in split.before]
         if others:
             return (
-                f"{member.name} serves as a cluster of 1: it {found.how}; {' and '.join(other.name for other in others)} may "
-                f"hold what it lacks: was it forced?"
+                f"{member.name} is serving as a one-member cluster and may have been forced into it: it "
+                f"{split.how}; {' and '.join(other.name for other in others)} may have writes that "
+                f"{member.name} lacks"
             )
     return ""

@@ -1,7 +1,7 @@
-"""Who is who: a disk is its files, a member is its id, and each counts once.
+"""Identify disks by their files and members by their IDs, so that each is counted once.
 
-A copied data dir, a cloned machine, restores with one set of ids, one disk that was named twice: all of them look like
-members that agree.
+Copied data dirs, cloned machines, restores with identical IDs and a disk listed twice would otherwise look like
+independent members that agree.
 """
 
 from collections import Counter, defaultdict
@@ -14,10 +14,13 @@ from requorum.verdict.model import Finding
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Identities:
-    """``twice`` are members whose disk is another one's as well, with whose; ``copies`` are those that hold the id of
-    another member, and must never start, with the reason; ``spare`` are those of them that do not speak for their member
-    either; ``moved`` are those that the cluster knows under other peer URLs
-    than their configuration has, with the URLs that it knows."""
+    """The members whose disk, ID or address is duplicated or has changed, by name.
+
+    - ``same_disk``: members that use another member's files, each with that member's name.
+    - ``copies``: members whose disk has another member's ID, each with an explanation. They must never be started.
+    - ``extra_copies``: the copies that are also excluded from the proof, because they do not represent that member ID.
+    - ``moved``: members whose configured peer URLs differ from the registered ones, each with the registered URLs.
+    """
 
     twice: dict[str, str]
     copies: dict[str, str]
@@ -27,7 +30,7 @@ class Identities:
 
 
 def member_id(member: MemberEvidence) -> int:
-    """A member's id: from its log; else from the db, by its own peer URL or name; 0 when nothing tells."""
+    """Return the member's ID from its WAL, or else look it up in its db by peer URL or name. Return 0 if it is unknown."""
     if member.wal and member.wal.member_id:
         return member.wal.member_id
     if member.readable_db:
@@ -39,39 +42,39 @@ def member_id(member: MemberEvidence) -> int:
 
 
 def identities(survey: Survey) -> Identities:
-    """Tell the members of a survey apart."""
+    """Find the shared disks, copied disks and changed peer URLs in a survey."""
     findings: list[Finding] = []
-    twice = _twice(survey.members, findings)
-    left = [member for member in survey.members if member.name not in twice]
-    known = recorded(left)
-    copies, spare = _copies(left, known, findings)
+    same_disk = _twice(survey.members, findings)
+    distinct = [member for member in survey.members if member.name not in same_disk]
+    peers = recorded(distinct)
+    copies, extra_copies = _copies(distinct, peers, findings)
     moved = {
-        member.name: known[member_id(member)].peer_urls
-        for member in left
+        member.name: peers[member_id(member)].peer_urls
+        for member in distinct
         if member.known_config
         and member.name not in copies
-        and member_id(member) in known
-        and known[member_id(member)].peer_urls
+        and member_id(member) in peers
+        and peers[member_id(member)].peer_urls
         and member.known_config.peer_urls
-        and not {*member.known_config.peer_urls, *member.still_at} & set(known[member_id(member)].peer_urls)
+        and not {*member.known_config.peer_urls, *member.still_at} & set(peers[member_id(member)].peer_urls)
     }
     for name, urls in moved.items():
-        text = f"the cluster knows it at {', '.join(urls)}, its configuration says another peer URL"
+        text = f"the configured peer URL differs from the one registered in the cluster ({', '.join(urls)})"
         findings.append(Finding(code="peer-url-changed", level="warning", subject=name, text=text))
-    return Identities(twice=twice, copies=copies, spare=spare, moved=moved, findings=tuple(findings))
+    return Identities(twice=same_disk, copies=copies, spare=extra_copies, moved=moved, findings=tuple(findings))
 
 
 def recorded(members: Iterable[MemberEvidence]) -> dict[int, Peer]:
-    """Every member that logs and dbs name, as most of them have it; what a living member answers goes before."""
-    told: dict[int, Counter[Peer]] = defaultdict(Counter)
+    """Return every peer listed in the WALs and dbs by ID, with its most frequently recorded name and peer URLs."""
+    variants: dict[int, Counter[Peer]] = defaultdict(Counter)
     for member in members:
         if member.wal:
             for peer in member.wal.peers:
-                told[peer.id][_plain(peer)] += 1
+                variants[peer.id][_plain(peer)] += 1
         if member.readable_db and not member.readable_db.faults:
             for peer in member.readable_db.peers:
-                told[peer.id][_plain(peer)] += 1
-    return {number: votes.most_common(1)[0][0] for number, votes in told.items()}
+                variants[peer.id][_plain(peer)] += 1
+    return {peer_id: votes.most_common(1)[0][0] for peer_id, votes in variants.items()}
 
 
 def _plain(peer: Peer) -> Peer:
@@ -79,67 +82,77 @@ def _plain(peer: Peer) -> Peer:
 
 
 def _twice(members: Sequence[MemberEvidence], findings: list[Finding]) -> dict[str, str]:
-    """Members whose files are another's: of those that share a disk it is the one's that its id is of; by name, that one's."""
-    out: dict[str, str] = {}
-    seen: dict[str, MemberEvidence] = {}
-    known = recorded(members)
-    for member in sorted(members, key=lambda member: not _at_home(member, known)):
-        other = next((seen[file] for file in member.disk if file in seen), None)
+    """Map each member that uses another member's files to that member's name, and append a finding for it.
+
+    A shared disk is attributed to the member whose ID it carries.
+    """
+    same_disk: dict[str, str] = {}
+    file_owners: dict[str, MemberEvidence] = {}
+    peers = recorded(members)
+    for member in sorted(members, key=lambda member: not _at_home(member, peers)):
+        other = next((file_owners[file] for file in member.disk if file in file_owners), None)
         if other:
-            out[member.name] = other.name
-            text = f"the same files as {other.name}'s: one disk, which counts once"
+            same_disk[member.name] = other.name
+            text = f"this member uses the same files as {other.name}, so the two count as one disk"
             if other.name == member.name:
-                text = f"the hosts {other.host} and {member.host} are the same member: correct one of them in the inventory"
+                text = (
+                    f"hosts {other.host} and {member.host} refer to the same member; correct one of them in the "
+                    "inventory"
+                )
             findings.append(Finding(code="same-disk", level="danger", subject=member.name, text=text))
         for file in member.disk:
-            seen.setdefault(file, member)
-    return out
+            file_owners.setdefault(file, member)
+    return same_disk
 
 
-def _at_home(member: MemberEvidence, known: dict[int, Peer]) -> bool:
-    """Whether a member is configured with a peer URL that the cluster knows for the id on its disk."""
-    own = known.get(member.wal.member_id) if member.wal else None
+def _at_home(member: MemberEvidence, peers: dict[int, Peer]) -> bool:
+    """Return whether the member is configured with a peer URL that is registered for the member ID on its disk."""
+    peer = peers.get(member.wal.member_id) if member.wal else None
     return (
         member.known_config is not None
-        and own is not None
-        and bool({*member.known_config.peer_urls} & {*own.peer_urls})
+        and peer is not None
+        and bool({*member.known_config.peer_urls} & {*peer.peer_urls})
     )
 
 
 def _copies(
-    members: Sequence[MemberEvidence], known: dict[int, Peer], findings: list[Finding]
+    members: Sequence[MemberEvidence], peers: dict[int, Peer], findings: list[Finding]
 ) -> tuple[dict[str, str], frozenset[str]]:
-    """Members whose disk has the id of another member, and those of them that do not speak for it: where nothing tells whose
-    the id is, the one with the highest log does."""
+    """Return the members whose disk has another member's ID, and the subset that does not represent that ID.
+
+    If the owner of an ID is unknown, the disk with the most up-to-date WAL represents it.
+    """
     holders: dict[tuple[int, int], list[MemberEvidence]] = defaultdict(list)
     for member in members:
         if member.wal and member.wal.member_id:
             holders[member.wal.cluster_id, member.wal.member_id].append(member)
-    homes = {url: member.name for member in members if member.known_config for url in member.known_config.peer_urls}
-    out: dict[str, str] = {}
-    spare: set[str] = set()
-    for (_, number), group in holders.items():
-        urls = known[number].peer_urls if number in known else ()
-        home = next((homes[url] for url in urls if url in homes), "")
+    url_owners = {
+        url: member.name for member in members if member.known_config for url in member.known_config.peer_urls
+    }
+    copies: dict[str, str] = {}
+    extra_copies: set[str] = set()
+    for (_, peer_id), group in holders.items():
+        urls = peers[peer_id].peer_urls if peer_id in peers else ()
+        owner = next((url_owners[url] for url in urls if url in url_owners), "")
         names = ", ".join(member.name for member in group)
         for member in group:
-            if member.known_config and home and member.name != home:
-                out[member.name] = f"its disk is {home}'s (member id {number:x}): copied, or cloned"
-                spare.add(member.name)
-            elif len(group) > 1 and member.name != home:
-                out[member.name] = f"{names} have the disk of one member (id {number:x})"
-        if not home:
-            speaks = max(group, key=lambda member: member.wal.last if member.wal else (0, 0))
-            spare |= {member.name for member in group if member is not speaks}
-        elif any(member.name == home for member in group):
-            spare |= {member.name for member in group if member.name != home}
-    for name, why in out.items():
+            if member.known_config and owner and member.name != owner:
+                copies[member.name] = f"the disk is a copy or clone of {owner}'s disk (member ID {peer_id:x})"
+                extra_copies.add(member.name)
+            elif len(group) > 1 and member.name != owner:
+                copies[member.name] = f"the disks of {names} have the same member ID ({peer_id:x})"
+        if not owner:
+            representative = max(group, key=lambda member: member.wal.last if member.wal else (0, 0))
+            extra_copies |= {member.name for member in group if member is not representative}
+        elif any(member.name == owner for member in group):
+            extra_copies |= {member.name for member in group if member.name != owner}
+    for name, reason in copies.items():
         findings.append(
             Finding(
                 code="copied-disk",
                 level="danger",
                 subject=name,
-                text=f"{why}; it counts once, and must never start twice",
+                text=f"{reason}; the copies count as one member, and you must never start more than one of them",
             )
         )
-    return out, frozenset(spare)
+    return copies, frozenset(extra_copies)

@@ -1,8 +1,10 @@
-"""Which of the surveyed disks belong to the cluster, and who votes in it.
+"""Determine, for each timeline, which surveyed disks belong to the cluster and which members vote.
 
-The voter set comes from the log (its .snap and its configuration changes); the db's members are a cross-check, and the
-only witness where no log is left. What living members answer goes before both. Not counted: another cluster id, a
-one-member impostor, a removed member, a disk that is another's, a log that tells another history.
+The member list of a running member takes precedence. Otherwise the voters come from the WAL's .snap file and
+configuration changes. The db's member list is a cross-check, and the fallback if no WAL is left.
+
+A disk is excluded if it belongs to another cluster (including an accidental one-member cluster), to a removed member or
+to another timeline, or if it is the same disk as another member's.
 """
 
 from collections.abc import Collection, Sequence
@@ -28,17 +30,21 @@ from requorum.verdict.model import Finding
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ClusterView:
-    """The cluster as its disks tell it, along one history: that which the log of ``head`` ends.
+    """The cluster as seen along one timeline.
 
-    ``counted`` are the members whose disks belong to it, ``rivals`` those whose logs tell another history. ``voter_sets``
-    are all that were in force from the lowest known commit on, the last one last; empty when nothing tells: whoever starts
-    may still go by any of them. ``standing`` are those of them that no change has replaced which is known to be committed:
-    what was acknowledged lies with them. The data of
-    ``diverged`` members differs from what a majority holds: their logs count, their dbs do not. ``apart`` says which of those
-    that differ made something else of the same log, if any: they may have acknowledged what the others do not hold.
-    ``alone`` hold what the others do not, although no log tells that.
-    ``ambiguous`` says why it is not known which cluster is meant.
-    ``gone`` tell this history, and are no members any more.
+    - ``counted``: the members whose disks belong to this cluster and timeline.
+    - ``voter_sets``: every voter set from the lowest known commit index on, oldest first, or empty if unknown. A member
+      that starts may still use any of them.
+    - ``active_voter_sets``: the voter sets not known to be replaced by a committed change. These voters have the
+      acknowledged writes.
+    - ``unsurveyed``: the voters that match no surveyed host.
+    - ``ambiguous``: why it is unclear which cluster to recover.
+    - ``diverged``: the members whose db was outvoted or rejected. Their WALs can still count.
+    - ``unbounded``: why a member may have acknowledged an unknown number of writes that the others lack.
+    - ``with_unique_writes``: the members with writes that the others lack, although no WAL shows a fork.
+    - ``head``: the member with the most up-to-date WAL of this timeline.
+    - ``rivals``: the members on other timelines.
+    - ``former_members``: the members on this timeline that were removed from the cluster.
     """
 
     cluster_id: int
@@ -67,17 +73,19 @@ class ClusterView:
 
     @property
     def removed(self) -> tuple[MemberEvidence, ...]:
-        """Those of the ``gone`` whose db is what the log beside it wrote, record by record: it speaks for or against another's,
-        and a log can be replayed onto it."""
+        """The removed members whose dbs were verified against the WAL, record by record.
+
+        Such a db can confirm or contradict another db, and a WAL can be replayed onto it.
+        """
         return tuple(_of_their_logs(self.gone))
 
     @property
     def voters(self) -> tuple[int, ...]:
-        """Who votes now."""
+        """The IDs of the current voters."""
         return self.voter_sets[-1].voters if self.voter_sets else ()
 
     def read(self, voters: Sequence[int]) -> set[int]:
-        """The voters whose logs were read to their end, and count in the proof."""
+        """Return the IDs of the ``voters`` whose WALs were read to the end and count toward the proof."""
         return {
             member_id(member)
             for member in self.counted
@@ -86,63 +94,74 @@ class ClusterView:
 
 
 def cluster_views(survey: Survey) -> tuple[ClusterView, ...]:
-    """The cluster along each history that its logs tell, the one with the highest log first: one, unless logs contradict
-    each other. Where the disks belong to several clusters, and nothing tells which is meant, those of all, and why."""
-    who = identities(survey)
-    members = [member for member in survey.members if member.name not in who.twice]
-    findings: list[Finding] = [*who.findings]
+    """Return one view of the cluster per timeline, starting with the one that has the most up-to-date WAL.
+
+    There is a single view unless the WALs contradict each other. If it is unclear which of several clusters to recover,
+    the views of all candidates are returned, each marked as ambiguous.
+    """
+    member_identities = identities(survey)
+    members = [member for member in survey.members if member.name not in member_identities.twice]
+    findings: list[Finding] = [*member_identities.findings]
     chosen, ambiguous, others = chosen_cluster(survey, members, findings)
-    out = []
+    views = []
     for cluster in (chosen, *others):
-        own = [member for member in members if cluster_of(member) in (0, cluster) or not cluster]
-        ends = own
-        while tops := heads(ends, survey.forks):
-            along = [_along(survey, own, head, who, cluster, ambiguous, findings) for head in tops]
-            # A removed member's log ends no history of the cluster's; one that ends with its removal may be as high as any.
-            removed = [electorate.head for electorate in along if electorate.head not in electorate.counted]
+        cluster_members = [member for member in members if cluster_of(member) in (0, cluster) or not cluster]
+        candidates = cluster_members
+        while head_members := heads(candidates, survey.forks):
+            timelines = [
+                _along(survey, cluster_members, head, member_identities, cluster, ambiguous, findings)
+                for head in head_members
+            ]
+            # A WAL that ends with its member's removal can be the most up to date, but must not define a timeline.
+            removed = [view.head for view in timelines if view.head not in view.counted]
             if not removed:
                 break
-            ends = [member for member in ends if member not in removed]
+            candidates = [member for member in candidates if member not in removed]
         else:
-            along = [_along(survey, own, None, who, cluster, ambiguous, findings)]
-        out += along
-    return tuple(out)
+            timelines = [_along(survey, cluster_members, None, member_identities, cluster, ambiguous, findings)]
+        views += timelines
+    return tuple(views)
 
 
 def _along(
     survey: Survey,
-    own: Sequence[MemberEvidence],
+    cluster_members: Sequence[MemberEvidence],
     head: MemberEvidence | None,
-    who: Identities,
+    member_identities: Identities,
     cluster_id: int,
     ambiguous: Ambiguity | None,
-    before: Sequence[Finding],
+    earlier_findings: Sequence[Finding],
 ) -> ClusterView:
-    """Sort the members into those that count along one history and those that do not."""
-    findings = list(before)
-    counted = [member for member in own if head is None or agrees(member, head, survey.forks)]
-    rivals = [member for member in own if member not in counted]
-    seen = witnesses(counted, head, (), who, {})
+    """Build the view of the cluster along the timeline that ends with the WAL of ``head``."""
+    findings = list(earlier_findings)
+    counted = [member for member in cluster_members if head is None or agrees(member, head, survey.forks)]
+    rivals = [member for member in cluster_members if member not in counted]
+    wal_checks = witnesses(counted, head, (), member_identities, {})
     agreeing = counted
-    counted, sets = voter_sets(counted, head, seen, findings)
-    over = _gone_over(survey, own, sets[-1].voters if sets else ())
-    seen = witnesses(counted, head, sets, who, over)
-    gone = tuple(member for member in agreeing if member not in counted)
-    claims = check(counted, survey.compared, [member.name for member in _of_their_logs(gone)])
-    findings += [*seen.findings, *claims.findings()]
-    names = {member.name for member in counted} - set(claims.refuted)
+    counted, sets = voter_sets(counted, head, wal_checks, findings)
+    in_other_cluster = _gone_over(survey, cluster_members, sets[-1].voters if sets else ())
+    wal_checks = witnesses(counted, head, sets, member_identities, in_other_cluster)
+    former_members = tuple(member for member in agreeing if member not in counted)
+    db_checks = check(counted, survey.compared, [member.name for member in _of_their_logs(former_members)])
+    findings += [*wal_checks.findings, *db_checks.findings()]
+    names = {member.name for member in counted} - set(db_checks.refuted)
     if not _of_their_logs(counted):
-        names |= {member.name for member in _of_their_logs(gone)}
-    among = _among(survey.compared, names)
-    out, tie = outvoted(among)
-    if tie and claims.altered:
-        among = _among(survey.compared, names - set(claims.altered))
-        out, tie = outvoted(among)
+        names |= {member.name for member in _of_their_logs(former_members)}
+    comparisons = _among(survey.compared, names)
+    minority, tie = outvoted(comparisons)
+    if tie and db_checks.altered:
+        comparisons = _among(survey.compared, names - set(db_checks.altered))
+        minority, tie = outvoted(comparisons)
     findings += [
-        Finding(code="data-diverged", level="danger", subject=name, text=f"diverged, and outvoted: {why}")
-        for name, why in out.items()
+        Finding(
+            code="data-diverged",
+            level="danger",
+            subject=name,
+            text=f"the data differs from the majority's in {difference}",
+        )
+        for name, difference in minority.items()
     ]
-    alone = tuple(member.name for member in counted if held_alone(member, survey.untied))
+    with_unique_writes = tuple(member.name for member in counted if held_alone(member, survey.untied))
     return ClusterView(
         cluster_id=cluster_id,
         counted=tuple(counted),
@@ -151,49 +170,54 @@ def _along(
         unsurveyed=_unsurveyed(survey, counted, sets),
         findings=tuple(findings),
         ambiguous=ambiguous,
-        diverged=tuple(dict.fromkeys((*out, *claims.refuted))),
-        apart=_set_back(alone) or _apart(among, [*out], counted) or claims.apart,
-        alone=alone,
-        differences=tuple(comparison for comparison in among if len(comparison.stands) > 1 and not comparison.agreed),
+        diverged=tuple(dict.fromkeys((*minority, *db_checks.refuted))),
+        apart=_set_back(with_unique_writes) or _apart(comparisons, [*minority], counted) or db_checks.apart,
+        alone=with_unique_writes,
+        differences=tuple(
+            comparison for comparison in comparisons if len(comparison.stands) > 1 and not comparison.agreed
+        ),
         tie=tie,
         head=head,
         rivals=tuple(rivals),
-        gone=gone,
-        identities=who,
-        db_checks=claims,
-        wal_checks=seen,
+        gone=former_members,
+        identities=member_identities,
+        db_checks=db_checks,
+        wal_checks=wal_checks,
     )
 
 
-def _gone_over(survey: Survey, own: Sequence[MemberEvidence], voters: Collection[int]) -> dict[int, str]:
-    """Members of this cluster whose disks hold another one's log now (a snapshot was restored there by hand): their ids here,
-    and their names. A disk's configuration tells by its peer URLs whose it was; one that comes without may have been that of
-    any member whose disk is not there."""
-    known = recorded(own)
-    clusters = {cluster_of(member) for member in own}
-    out, nameless = {}, []
+def _gone_over(survey: Survey, cluster_members: Sequence[MemberEvidence], voters: Collection[int]) -> dict[int, str]:
+    """Return the members whose disks now have another cluster's WAL, as a map from their ID in this cluster to their
+    name.
+
+    This happens when a snapshot is restored by hand. A disk is identified by its configured peer URLs. A disk without a
+    configuration may have belonged to any voter whose disk is missing.
+    """
+    peers = recorded(cluster_members)
+    clusters = {cluster_of(member) for member in cluster_members}
+    names, unconfigured = {}, []
     for member in survey.members:
         if member.wal is None or cluster_of(member) in clusters:
             continue
         if member.known_config is None:
-            nameless.append(member.name)
+            unconfigured.append(member.name)
             continue
         urls = {*member.known_config.peer_urls, *member.still_at}
-        out.update({number: member.name for number, peer in known.items() if urls & set(peer.peer_urls)})
-    missing = sorted({*voters} - {member_id(member) for member in own} - {*out})
-    return out | dict(zip(missing, nameless, strict=False))
+        names.update({peer_id: member.name for peer_id, peer in peers.items() if urls & set(peer.peer_urls)})
+    missing = sorted({*voters} - {member_id(member) for member in cluster_members} - {*names})
+    return names | dict(zip(missing, unconfigured, strict=False))
 
 
 def _among(compared: Sequence[Comparison], names: Collection[str]) -> list[Comparison]:
-    """The comparisons as these members alone make them."""
+    """Return the comparisons restricted to the members in ``names``."""
     return [
-        replace(comparison, stands=tuple(stand for stand in comparison.stands if stand.member in names))
+        replace(comparison, stands=tuple(result for result in comparison.stands if result.member in names))
         for comparison in compared
     ]
 
 
 def _of_their_logs(members: Sequence[MemberEvidence]) -> list[MemberEvidence]:
-    """The members whose dbs are known to be what the logs wrote, record by record: asked where they differ from others."""
+    """Return the members whose dbs were verified against a WAL, record by record."""
     return [
         member
         for member in members
@@ -202,59 +226,64 @@ def _of_their_logs(members: Sequence[MemberEvidence]) -> list[MemberEvidence]:
 
 
 def _set_back(alone: Sequence[str]) -> Doubt | None:
-    """That some disks hold what the others do not, although they count as members that lag."""
+    """Return a doubt about members that seem to lag but have writes that the others lack, or None if ``names`` is
+    empty.
+    """
     if not alone:
         return None
     return Reason(
         "quorum-rolled-back",
-        f"{' and '.join(alone)} {'holds' if len(alone) == 1 else 'hold'} writes that the others lack, who went on without them: "
-        f"they were set back, or restored, and nobody knows what else was acknowledged before",
+        f"{' and '.join(alone)} {'has' if len(alone) == 1 else 'have'} writes that the other members lack; "
+        "those members continued after being rolled back or restored, so more acknowledged writes may be "
+        "missing",
     )
 
 
-def _apart(compared: Sequence[Comparison], out: Sequence[str], counted: Sequence[MemberEvidence]) -> Doubt | None:
-    """The members whose dbs are of their logs, and came to something else all the same (etcd#13766, etcd#17780): a db that was
-    damaged is not."""
-    own = {member.name for member in counted if member.readable_db and member.readable_db.of_its_log}
+def _apart(compared: Sequence[Comparison], minority: Sequence[str], counted: Sequence[MemberEvidence]) -> Doubt | None:
+    """Return a doubt if members applied the same WAL with different results (etcd#13766, etcd#17780).
+
+    A db whose records differ only because it was damaged afterward raises no doubt.
+    """
+    verified = {member.name for member in counted if member.readable_db and member.readable_db.of_its_log}
     for comparison in compared:
-        values = {stand.member: stand.value for stand in comparison.stands}
+        values = {result.member: result.value for result in comparison.stands}
         if len(set(values.values())) < 2:
             continue
-        names = [name for name in values if name in out] or [*values]
-        names = [name for name in names if name in own or not comparison.of_records]
+        names = [name for name in values if name in minority] or [*values]
+        names = [name for name in names if name in verified or not comparison.of_records]
         if names:
             return Reason(
                 "data-diverged",
-                f"{' and '.join(names)} made something else of the same log (what differs: {comparison.what}), and may have "
-                f"acknowledged what the others do not hold",
+                f"{' and '.join(names)} may have acknowledged writes that the other members lack: applying the "
+                f"same WAL gave different results for {comparison.what}",
             )
     return None
 
 
 def _unsurveyed(survey: Survey, counted: Sequence[MemberEvidence], sets: tuple[VoterSet, ...]) -> tuple[str, ...]:
-    """Voters that no surveyed host accounts for, by name where a db knows it.
+    """Return the voters that match no surveyed host, by name if it is known and otherwise by hexadecimal ID.
 
-    A host whose disk does not count (an impostor's, say) is accounted for: it is fenced like the others. So is a founder's that
-    was removed since and is empty now: its URLs and the token give the id.
+    A host with an excluded disk still matches, because it is fenced like the others. So does the host of an initial
+    member that was removed and wiped, because its ID can be derived from its peer URLs and the cluster token.
     """
     if not sets:
         return ()
-    seen = {member_id(member) for member in survey.members}
+    surveyed_ids = {member_id(member) for member in survey.members}
     configs = [member.known_config for member in survey.members if member.known_config]
-    # Only where neither the disk nor a db tells: a founder may have moved, and another member have its old URL.
-    founders = {
+    # Derive the ID only as a fallback: an initial member may have moved, and another member may now have its old URL.
+    initial_ids = {
         member.known_config.founder_id for member in survey.members if member.known_config and not member_id(member)
     }
-    told = [peer for member in counted if member.wal for peer in member.wal.peers]
-    told += [peer for member in counted if member.readable_db for peer in member.readable_db.peers]
-    peers = {peer.id: peer for peer in sorted(told, key=lambda peer: bool(peer.name))}
+    listed_peers = [peer for member in counted if member.wal for peer in member.wal.peers]
+    listed_peers += [peer for member in counted if member.readable_db for peer in member.readable_db.peers]
+    peers = {peer.id: peer for peer in sorted(listed_peers, key=lambda peer: bool(peer.name))}
     hosts = {member.name for member in survey.members}
     urls = {url for config in configs for url in config.peer_urls}
-    out = []
+    names = []
     for voter in sorted({voter for voter_set in sets for voter in voter_set.voters}):
         peer = peers.get(voter)
-        here = bool(urls & set(peer.peer_urls)) or peer.name in hosts if peer else voter in founders
-        if voter in seen or here:
+        has_host = bool(urls & set(peer.peer_urls)) or peer.name in hosts if peer else voter in initial_ids
+        if voter in surveyed_ids or has_host:
             continue
-        out.append(peer.name if peer and peer.name else f"{voter:x}")
-    return tuple(sorted(out))
+        names.append(peer.name if peer and peer.name else f"{voter:x}")
+    return tuple(sorted(names))

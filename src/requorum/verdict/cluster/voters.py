@@ -1,4 +1,4 @@
-"""Who votes: the sets in force from the lowest known commit on, by the highest log, the dbs and those that live."""
+"""Determine the cluster's voter sets from the running members, the most up-to-date WAL or the dbs."""
 
 import itertools
 from collections.abc import Sequence
@@ -11,54 +11,65 @@ from requorum.verdict.model import Finding
 
 
 def voter_sets(
-    counted: Sequence[MemberEvidence], head: MemberEvidence | None, seen: WalChecks, findings: list[Finding]
+    counted: Sequence[MemberEvidence], head: MemberEvidence | None, wal_checks: WalChecks, findings: list[Finding]
 ) -> tuple[list[MemberEvidence], tuple[VoterSet, ...]]:
-    """The voter sets in force from the lowest known commit on, by the highest log; removed members sorted out."""
-    logs = {
+    """Return the members that were not removed, and every voter set from the lowest known commit index on.
+
+    Append a finding to ``findings`` for each removed member and each learner.
+    """
+    wals = {
         member.name: member.log for member in counted if isinstance(member.log, LogEvidence) and member.log.voter_sets
     }
-    alive = _living(counted)
-    if alive is not None:
-        in_force = [alive]
-    elif logs:
-        lead = logs.get(head.name) if head is not None else None
-        highest = lead or max(logs.values(), key=lambda log: log.last)
-        going_on = [log for name, log in logs.items() if name not in (*seen.excluded, *_left_by_their_dbs(counted))]
-        lowest = min([log.commit for log in going_on] or [highest.commit])
-        hidden = _hidden_change(next(member for member in counted if member.log is highest))
-        sets = (*highest.voter_sets, *(hidden or _changes_read_elsewhere(highest, going_on)))
-        in_force = [
-            voter_set
-            for number, voter_set in enumerate(sets)
-            if number + 1 == len(sets) or sets[number + 1].index > lowest
+    live_set = _living(counted)
+    if live_set is not None:
+        applicable = [live_set]
+    elif wals:
+        preferred = wals.get(head.name) if head is not None else None
+        head_wal = preferred or max(wals.values(), key=lambda wal: wal.last)
+        usable_wals = [
+            wal for name, wal in wals.items() if name not in (*wal_checks.excluded, *_left_by_their_dbs(counted))
         ]
-        told = [log for log in going_on if log is not highest]
-        in_force = [*_earlier(told, in_force), *in_force]
+        lowest_commit = min([wal.commit for wal in usable_wals] or [head_wal.commit])
+        hidden = _hidden_change(next(member for member in counted if member.log is head_wal))
+        sets = (*head_wal.voter_sets, *(hidden or _changes_read_elsewhere(head_wal, usable_wals)))
+        applicable = [
+            voter_set
+            for position, voter_set in enumerate(sets)
+            if position + 1 == len(sets) or sets[position + 1].index > lowest_commit
+        ]
+        other_wals = [wal for wal in usable_wals if wal is not head_wal]
+        applicable = [*_earlier(other_wals, applicable), *applicable]
     else:
         peers = next((member.readable_db.peers for member in counted if member.readable_db), ())
         voters = tuple(sorted(peer.id for peer in peers if not peer.learner))
-        in_force = [VoterSet(index=0, voters=voters, learners=())] if voters else []
-    known = {
-        member_id for voter_set in not_over(in_force, counted) for member_id in (*voter_set.voters, *voter_set.learners)
+        applicable = [VoterSet(index=0, voters=voters, learners=())] if voters else []
+    current_ids = {
+        member_id
+        for voter_set in not_over(applicable, counted)
+        for member_id in (*voter_set.voters, *voter_set.learners)
     }
     kept = []
     for member in counted:
-        own = member_id(member)
-        if known and own and own not in known and _ever_removed(own, counted):
-            text = f"not counted: member {own:x} was removed from the cluster"
+        peer_id = member_id(member)
+        if current_ids and peer_id and peer_id not in current_ids and _ever_removed(peer_id, counted):
+            text = f"excluded because this member (ID {peer_id:x}) was removed from the cluster"
             findings.append(Finding(code="member-removed", level="danger", subject=member.name, text=text))
             continue
-        if in_force and own in in_force[-1].learners:
+        if applicable and peer_id in applicable[-1].learners:
             findings.append(
-                Finding(code="learner", level="info", subject=member.name, text="a learner: its vote does not count")
+                Finding(
+                    code="learner", level="info", subject=member.name, text="this member is a learner and does not vote"
+                )
             )
         kept.append(member)
-    return kept, tuple(in_force)
+    return kept, tuple(applicable)
 
 
 def _left_by_their_dbs(counted: Sequence[MemberEvidence]) -> set[str]:
-    """The members whose logs end before what their own dbs have applied: none of them starts as it is, so nobody goes by what
-    such a log does not know yet."""
+    """Return the names of the members whose db is ahead of their WAL.
+
+    They are never started as is, so the outdated voter sets in their WALs cannot take effect.
+    """
     return {
         member.name
         for member in counted
@@ -66,38 +77,53 @@ def _left_by_their_dbs(counted: Sequence[MemberEvidence]) -> set[str]:
         and member.readable_db
         and member.readable_db.sound
         and member.readable_db.consistent_index
-        > max([member.wal.last_index, *(run.last for run in member.wal.unreadable)])
+        > max([member.wal.last_index, *(entries.last for entries in member.wal.unreadable)])
     }
 
 
-def _ever_removed(own: int, counted: Sequence[MemberEvidence]) -> bool:
-    """Whether a db or a log tells that a member was one once. Else the others know nothing of it: they were made anew, or went
-    back in time, since it joined; or its own log has lost the entry that tells."""
-    removed = {gone for other in counted if other.readable_db for gone in other.readable_db.removed}
-    logs = [other.wal for other in counted if other.wal]
-    return own in removed or any(own in (*one.voters, *one.learners) for log in logs for one in log.voter_sets)
+def _ever_removed(peer_id: int, counted: Sequence[MemberEvidence]) -> bool:
+    """Return whether any db or WAL shows that ``peer_id`` was once a member.
+
+    If none does, the member is unknown rather than removed. Either the others were re-bootstrapped or rolled back after
+    it joined, or its own WAL has lost the entry that added it.
+    """
+    removed = {removed_id for other in counted if other.readable_db for removed_id in other.readable_db.removed}
+    wals = [other.wal for other in counted if other.wal]
+    return peer_id in removed or any(
+        peer_id in (*voter_set.voters, *voter_set.learners) for wal in wals for voter_set in wal.voter_sets
+    )
 
 
-def _earlier(logs: Sequence[LogEvidence], in_force: Sequence[VoterSet]) -> list[VoterSet]:
-    """Who votes before all that the highest log knows of, by members that do not know yet that this is over: they start with it.
-    Where the highest log has lost its .snap, its own first voters are those of its db, which is ahead of its index."""
-    out: dict[tuple[int, ...], VoterSet] = {}
-    for log in logs:
-        for voter_set, after in itertools.pairwise(log.voter_sets):
-            if after.index > log.commit and voter_set.index < in_force[0].index:
-                out[voter_set.voters] = voter_set
-    known = {voter_set.voters for voter_set in in_force}
-    return sorted((voter_set for voters, voter_set in out.items() if voters not in known), key=lambda one: one.index)
+def _earlier(wals: Sequence[LogEvidence], applicable: Sequence[VoterSet]) -> list[VoterSet]:
+    """Return the voter sets older than ``applicable`` that a member would still start with.
+
+    Such a member does not know that the next change was committed. The most up-to-date WAL can lack these sets: without
+    its .snap file, its first voter set comes from the db, whose member list can be ahead of its index.
+    """
+    by_voters: dict[tuple[int, ...], VoterSet] = {}
+    for wal in wals:
+        for voter_set, next_set in itertools.pairwise(wal.voter_sets):
+            if next_set.index > wal.commit and voter_set.index < applicable[0].index:
+                by_voters[voter_set.voters] = voter_set
+    known = {voter_set.voters for voter_set in applicable}
+    return sorted(
+        (voter_set for voters, voter_set in by_voters.items() if voters not in known),
+        key=lambda voter_set: voter_set.index,
+    )
 
 
 def _hidden_change(member: MemberEvidence) -> tuple[VoterSet, ...]:
-    """Who votes by a member's db, where its log has entries behind the last change that it tells of, and they cannot be read: one
-    of them was another change."""
-    log, db = member.log, member.db
-    if not isinstance(log, LogEvidence) or not isinstance(db, DbEvidence) or not db.sound:
+    """Return the db's voter set if it reveals a membership change among the WAL's unreadable entries.
+
+    Only entries after the last readable change are considered. The result has one item or none.
+    """
+    wal, db = member.log, member.db
+    if not isinstance(wal, LogEvidence) or not isinstance(db, DbEvidence) or not db.sound:
         return ()
-    last = log.voter_sets[-1]
-    hidden = [run.last for run in log.unreadable if run.last > last.index and run.first <= db.applied_index]
+    last = wal.voter_sets[-1]
+    hidden = [
+        entries.last for entries in wal.unreadable if entries.last > last.index and entries.first <= db.applied_index
+    ]
     voters = tuple(sorted(peer.id for peer in db.peers if not peer.learner))
     if not hidden or not voters or set(voters) == set(last.voters):
         return ()
@@ -105,30 +131,33 @@ def _hidden_change(member: MemberEvidence) -> tuple[VoterSet, ...]:
     return (VoterSet(index=min(max(hidden), db.applied_index), voters=voters, learners=learners),)
 
 
-def _changes_read_elsewhere(highest: LogEvidence, logs: Sequence[LogEvidence]) -> tuple[VoterSet, ...]:
-    """Return the committed voter changes that other WALs have where the highest one is unreadable, after its last change."""
-    found = {
-        one.index: one
-        for log in logs
-        for one in log.voter_sets
-        if highest.voter_sets[-1].index < one.index <= log.commit
-        if any(run.first <= one.index <= run.last for run in highest.unreadable)
+def _changes_read_elsewhere(head_wal: LogEvidence, wals: Sequence[LogEvidence]) -> tuple[VoterSet, ...]:
+    """Return the committed voter changes that are unreadable in ``head_wal`` but readable in another WAL.
+
+    Only entries after the last readable change in ``head_wal`` are considered.
+    """
+    changes = {
+        voter_set.index: voter_set
+        for wal in wals
+        for voter_set in wal.voter_sets
+        if head_wal.voter_sets[-1].index < voter_set.index <= wal.commit
+        if any(entries.first <= voter_set.index <= entries.last for entries in head_wal.unreadable)
     }
-    return tuple(found[index] for index in sorted(found))
+    return tuple(changes[index] for index in sorted(changes))
 
 
 def not_over(sets: Sequence[VoterSet], counted: Sequence[MemberEvidence]) -> Sequence[VoterSet]:
-    """The sets that may still be in force: behind the last that some disk knows to be committed there is no way back."""
+    """Return the voter sets that may still apply, omitting those replaced by a change that is known to be committed."""
     committed = max((known_commit(member) for member in counted), default=0)
     return [
         voter_set
-        for number, voter_set in enumerate(sets)
-        if number + 1 == len(sets) or sets[number + 1].index > committed
+        for position, voter_set in enumerate(sets)
+        if position + 1 == len(sets) or sets[position + 1].index > committed
     ]
 
 
 def _living(counted: Sequence[MemberEvidence]) -> VoterSet | None:
-    """Who votes as a living member with a leader says; None where none answers with its members."""
+    """Return the voter set reported by a running member that has a leader, or None if no member reports one."""
     for member in counted:
         if member.status and member.status.leader and member.status.members:
             return VoterSet(

@@ -1,9 +1,10 @@
-"""Which logs count in the proof, and whether the assumption behind it holds on the disks that were seen.
+"""Decide which WALs count toward the quorum proof.
 
-The proof: an acknowledged write is in the logs of a majority of voters, so in one of any majority of logs that were read to
-their end. It assumes that each disk kept what it had fsynced. So a log is no witness that was born after the outage (a disk
-that was wiped and booted again has the same ids: they are made from the configuration), that is another member's, that
-tells another history, or that contradicts what a majority must have held.
+An acknowledged write is in the WALs of a majority of voters, so any majority of complete WALs includes it. This assumes
+that each disk kept all fsynced data. A WAL therefore does not count if it was re-created, belongs to another member or
+timeline, or lacks entries that a quorum must have had.
+
+IDs cannot reveal a re-created WAL. They are derived from the configuration, so a wiped member gets the same ones again.
 """
 
 import itertools
@@ -25,13 +26,19 @@ from requorum.verdict.model import Finding
 Exclusion = Reason[ExcludedCode]
 
 MOST_TORN = 4096 // 24
-"""So many entries fit on one page of a log (etcd, wal/encoder.go: walPageBytes), each of 24 bytes at least."""
+"""The maximum number of entries in one 4 KiB WAL page (walPageBytes in etcd's wal/encoder.go), at 24 bytes or more
+each.
+"""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class WalChecks:
-    """``excluded`` are members whose logs are no witnesses, with the reason; ``suspects`` those of them that went back in
-    time: the assumption of the proof is refuted by them."""
+    """The WALs that do not count toward the quorum proof.
+
+    - ``excluded``: the reason for each exclusion, by member name.
+    - ``suspects``: the excluded members whose disks appear to have lost fsynced data, which the proof assumes cannot
+      happen.
+    """
 
     excluded: dict[str, Exclusion]
     suspects: tuple[str, ...]
@@ -39,32 +46,35 @@ class WalChecks:
 
 
 def majority(count: int) -> int:
-    """The least number of voters that is more than half."""
+    """Return the size of a quorum in a cluster of ``count`` voters."""
     return count // 2 + 1
 
 
 def enough(count: int) -> int:
-    """The least number of voters of whom one surely holds what a majority held."""
+    """Return the smallest number of voters, out of ``count``, that overlaps with every majority."""
     return count - majority(count) + 1
 
 
 def needed(count: int) -> str:
-    """That so many voters are needed."""
+    """Return a phrase such as "1 is needed" or "2 are needed"."""
     return f"{count} {'is' if count == 1 else 'are'} needed"
 
 
 def read_to_end(member: MemberEvidence) -> bool:
-    """Whether a member's log was read to the end that it had when it last ran. One that ends, however cleanly, before what
-    its own commit index or its db knew has lost a tail, or never had it on disk: what else was in that, nobody knows."""
-    log = member.log
-    if not isinstance(log, LogEvidence) or not log.end_is_read:
+    """Return whether the member's WAL was read up to the last entry that the member wrote.
+
+    A WAL that ends before its own commit index or its db is incomplete, even if it ends cleanly. Its tail was lost or
+    never reached the disk.
+    """
+    wal = member.log
+    if not isinstance(wal, LogEvidence) or not wal.end_is_read:
         return False
-    known = max(log.commit, _index_known(member))
-    return known <= max([log.last_index, *(run.last for run in log.unreadable)])
+    min_end = max(wal.commit, _index_known(member))
+    return min_end <= max([wal.last_index, *(entries.last for entries in wal.unreadable)])
 
 
 def _index_known(member: MemberEvidence) -> int:
-    """The entry up to which a member's db goes. An index that its own records refute is none."""
+    """Return the lower of the db's consistent index and the index that its records show, or 0 without a db."""
     if member.readable_db is None:
         return 0
     return min(member.readable_db.applied_index, member.readable_db.consistent_index)
@@ -74,203 +84,244 @@ def witnesses(
     counted: Sequence[MemberEvidence],
     head: MemberEvidence | None,
     sets: Sequence[VoterSet],
-    who: Identities,
+    identities: Identities,
     over: Mapping[int, str],
 ) -> WalChecks:
-    """Sort out the logs that do not count in the proof of the history that ``head`` ends. ``over``: members of it, by their ids,
-    whose disks hold another cluster's log now."""
+    """Find the WALs that do not count toward the proof for the timeline of ``head``.
+
+    ``in_other_cluster`` maps member IDs to names for the members whose disks now have another cluster's WAL.
+    """
     findings: list[Finding] = []
     excluded: dict[str, Exclusion] = {}
-    anew: set[str] = set()
-    logs = [member for member in counted if member.wal]
-    founders = {number for member in logs if member.wal for number in member.wal.founders}
-    for member in logs:
-        why = _not_born_then(member, logs, founders) or _of_another_life(member, logs)
-        if why:
-            anew.add(member.name)
+    recreated: set[str] = set()
+    with_wals = [member for member in counted if member.wal]
+    initial_ids = {peer_id for member in with_wals if member.wal for peer_id in member.wal.founders}
+    for member in with_wals:
+        exclusion = _not_born_then(member, with_wals, initial_ids) or _of_another_life(member, with_wals)
+        if exclusion:
+            recreated.add(member.name)
             findings.append(
                 Finding(
-                    code="wal-recreated", level="warning", subject=member.name, text=f"its log is no witness: {why}"
+                    code="wal-recreated",
+                    level="warning",
+                    subject=member.name,
+                    text=f"the WAL cannot prove which writes were acknowledged: {exclusion}",
                 )
             )
-        elif member.name in who.spare:
-            why = Reason("copied-disk", who.copies.get(member.name, "another disk speaks for its member"))
+        elif member.name in identities.spare:
+            exclusion = Reason(
+                "copied-disk",
+                identities.copies.get(member.name, "another disk has the same member ID and is used instead"),
+            )
             if member.known_config is None:
-                anew.add(member.name)  # nothing tells which of the two is its member's own
+                recreated.add(member.name)  # without a configuration, either disk could be the original
         elif member.known_config and getattr(member.known_config, "unsafe_no_fsync", False):
-            why = Reason(
-                "unsafe-no-fsync", "it runs with unsafe-no-fsync: what it acknowledged need not be on its disk"
+            exclusion = Reason(
+                "unsafe-no-fsync",
+                "the member runs with `unsafe-no-fsync`, so acknowledged writes may be missing from its disk",
             )
-        elif further := _copy_further(member, logs):
-            why = Reason(
-                "copy-ahead", f"{further}'s disk holds more of this member's own log: its own went back in time"
+        elif longer_copy := _copy_further(member, with_wals):
+            exclusion = Reason(
+                "copy-ahead", f"the disk was rolled back, since {longer_copy} has a longer copy of this member's WAL"
             )
             findings.append(
                 Finding(
-                    code="disk-rolled-back", level="danger", subject=member.name, text=f"its log is no witness: {why}"
+                    code="disk-rolled-back",
+                    level="danger",
+                    subject=member.name,
+                    text=f"the WAL cannot prove which writes were acknowledged: {exclusion}",
                 )
             )
-        elif further := _folder_further(member):  # which is a finding of its own
-            why = Reason("leftover-ahead", f"{further} holds more of its log than its data dir")
-        if why:
-            excluded[member.name] = why
-    kept = [member for member in logs if member.name not in excluded]
-    committed = max(map(known_commit, logs), default=0)
+        elif longer_copy := _folder_further(member):  # the leftover checks report this finding
+            exclusion = Reason(
+                "leftover-ahead", f"{longer_copy} has a longer copy of this member's WAL than the data dir"
+            )
+        if exclusion:
+            excluded[member.name] = exclusion
+    candidates = [member for member in with_wals if member.name not in excluded]
+    committed = max(map(known_commit, with_wals), default=0)
     # A rolled-back data dir lacks a committed entry like a recreated one, unless a leftover directory still has that entry.
-    lacking = anew | {one.name for one in logs if _folder_further(one) and not _folder_further(one, committed)}
-    suspects, text = _forgotten(kept, lacking, logs, sets, over) if head is not None else ((), "")
+    lacking = recreated | {
+        member.name for member in with_wals if _folder_further(member) and not _folder_further(member, committed)
+    }
+    suspects, text = _forgotten(candidates, lacking, with_wals, sets, over) if head is not None else ((), "")
     if not suspects and head is not None:
-        suspects, text = _without_votes(kept, anew, logs, sets, head)
+        suspects, text = _without_votes(candidates, recreated, with_wals, sets, head)
     findings += [Finding(code="disk-rolled-back", level="danger", subject=name, text=text) for name in suspects]
     for name in suspects:
-        excluded[name] = Reason("contradicts-quorum", "it contradicts what a majority must have held")
+        excluded[name] = Reason(
+            "contradicts-quorum", "the WAL is inconsistent with the entries that a quorum must have had"
+        )
     return WalChecks(excluded=excluded, suspects=suspects, findings=tuple(findings))
 
 
-def _not_born_then(member: MemberEvidence, logs: Sequence[MemberEvidence], founders: set[int]) -> Exclusion | None:
-    """Why a log was begun after its member had been a member already; None when nothing shows that."""
-    log = member.log
-    assert isinstance(log, LogEvidence)
-    others = [other.wal for other in logs if other is not member and other.wal]
-    if log.blank and any(not other.blank and other.last_index > log.last_index for other in others):
+def _not_born_then(
+    member: MemberEvidence, with_wals: Sequence[MemberEvidence], initial_ids: set[int]
+) -> Exclusion | None:
+    """Return an exclusion if the WAL was re-created after its member had joined the cluster, or None if nothing shows
+    that.
+    """
+    wal = member.log
+    assert isinstance(wal, LogEvidence)
+    others = [other.wal for other in with_wals if other is not member and other.wal]
+    if wal.blank and any(not other.blank and other.last_index > wal.last_index for other in others):
         return Reason(
             "re-bootstrapped",
-            "it holds nothing but its bootstrap, while others hold more: a disk that was wiped and booted again?",
+            "the disk may have been wiped and re-bootstrapped, since it has only bootstrap entries while other "
+            "members have more",
         )
-    if log.born_term > 1 and member_id(member) in founders:
+    if wal.born_term > 1 and member_id(member) in initial_ids:
         return Reason(
             "rejoined",
-            f"its member founded the cluster, but this log began in term {log.born_term}: a disk that was emptied, and "
-            f"joined again under its old id",
+            "the member was wiped and rejoined under its old ID (it is an initial member, but its WAL was "
+            f"created in term {wal.born_term})",
         )
     return None
 
 
-def _copy_further(member: MemberEvidence, logs: Sequence[MemberEvidence]) -> str:
-    """Who else has a copy of a member's disk that goes beyond it; empty for nobody. What the member acknowledged went into the
-    further one, whichever of the two is the copy."""
-    further = [
+def _copy_further(member: MemberEvidence, with_wals: Sequence[MemberEvidence]) -> str:
+    """Return the name of another member that has a longer copy of this member's WAL, or an empty string.
+
+    The acknowledged writes are in the longer WAL, whichever of the two is the original.
+    """
+    names = [
         other.name
-        for other in logs
+        for other in with_wals
         if other is not member and 0 != member_id(other) == member_id(member) and _end(other) > _end(member)
     ]
-    return further[0] if further and not runs_now(member) else ""
+    return names[0] if names and not runs_now(member) else ""
 
 
-def _folder_further(member: MemberEvidence, reaching: int = 0) -> str:
-    """The same of a folder beside a member's data dir, if its WAL has the entry ``reaching``."""
-    log = member.log
-    assert isinstance(log, LogEvidence)
-    for folder in member.leftovers.folders if member.leftovers and not runs_now(member) else ():
-        same = (folder.cluster_id, folder.member_id) == (log.cluster_id, log.member_id)
-        if same and folder.last_index > _end(member) and folder.last_index >= reaching:
-            return folder.path
+def _folder_further(member: MemberEvidence, min_index: int = 0) -> str:
+    """Return the path of a leftover directory with a longer copy of the member's WAL, or an empty string.
+
+    The copy must reach at least entry ``min_index``.
+    """
+    wal = member.log
+    assert isinstance(wal, LogEvidence)
+    for directory in member.leftovers.folders if member.leftovers and not runs_now(member) else ():
+        same_member = (directory.cluster_id, directory.member_id) == (wal.cluster_id, wal.member_id)
+        if same_member and directory.last_index > _end(member) and directory.last_index >= min_index:
+            return directory.path
     return ""
 
 
-def _of_another_life(member: MemberEvidence, logs: Sequence[MemberEvidence]) -> Exclusion | None:
-    """Why a disk, or its db and its log, cannot be of the others' life: it, or one of the two, was put there."""
-    if why := restored_beside(member.log, [other.log for other in logs if other is not member]):
-        return Reason("restored", why)
-    footing = member.readable_db.footing if member.readable_db and member.readable_db.sound else None
-    if isinstance(footing, WalAlignment) and footing.kind == "refuted":
-        return Reason("db-not-from-wal", f"the db beside it was not made by it ({footing.why})")
+def _of_another_life(member: MemberEvidence, with_wals: Sequence[MemberEvidence]) -> Exclusion | None:
+    """Return an exclusion if the member was restored separately from the others, or its db was not produced by its WAL."""
+    if reason := restored_beside(member.log, [other.log for other in with_wals if other is not member]):
+        return Reason("restored", reason)
+    alignment = member.readable_db.footing if member.readable_db and member.readable_db.sound else None
+    if isinstance(alignment, WalAlignment) and alignment.kind == "refuted":
+        return Reason("db-not-from-wal", f"the member's db was not produced by this WAL ({alignment.why})")
     return None
 
 
 def _forgotten(
-    kept: Sequence[MemberEvidence],
-    anew: Collection[str],
-    logs: Sequence[MemberEvidence],
+    candidates: Sequence[MemberEvidence],
+    recreated: Collection[str],
+    with_wals: Sequence[MemberEvidence],
     sets: Sequence[VoterSet],
-    over: Mapping[int, str],
+    in_other_cluster: Mapping[int, str],
 ) -> tuple[tuple[str, ...], str]:
-    """The ``kept`` members whose logs end before an entry that is known to be committed, and what that means, where too few
-    voters are left that may have held it: some of these disks have forgotten it.
+    """Find the members that may have lost a committed entry. Return their names and an explanation.
 
-    A log that was begun ``anew``, or that ends before its own commit index or db, lacks the entry for sure, and is no witness
-    anyhow, and so does the disk of a member that went ``over`` to another cluster; beside it, one that only lags by right cannot
-    be told from one that lost its tail. A log that ends in what looks like a torn write may have held the entry: where that is
-    explanation enough, only that log is no witness.
+    If fewer than a quorum of voters can still have the entry, some disk has lost it. A lagging WAL looks the same as
+    one that lost its tail, so all ``candidates`` whose WALs end before the entry are named. If apparent torn writes are
+    enough to explain the shortfall, only the members with those are named.
+
+    Some members count as lacking the entry but are not named, because they are already left out of the proof: those in
+    ``recreated`` or ``in_other_cluster``, and those whose WAL ends before its own commit index or db.
     """
-    committed, source = max(((known_commit(member), member.name) for member in logs), default=(0, ""))
+    committed, source = max(((known_commit(member), member.name) for member in with_wals), default=(0, ""))
     if not sets or not committed:
         return (), ""
     voters = sets[-1].voters
-    witnessing = {member.name for member in kept}
-    short = [
+    candidate_names = {member.name for member in candidates}
+    lacking = [
         member
-        for member in logs
-        if (member.name in witnessing or member.name in anew)
+        for member in with_wals
+        if (member.name in candidate_names or member.name in recreated)
         and member.wal
         and (member.wal.end_is_read or not may_have_reached(member, committed))
         and member_id(member) in voters
         and _end(member) < committed
         and not runs_now(member)
     ]
-    ends = {member_id(member) for member in short} | {number for number in over if number in voters}
-    if len(voters) - len(ends) >= majority(len(voters)):
+    lacking_ids = {member_id(member) for member in lacking} | {
+        peer_id for peer_id in in_other_cluster if peer_id in voters
+    }
+    if len(voters) - len(lacking_ids) >= majority(len(voters)):
         return (), ""
-    known = f"{source} knows entry {committed} to be committed, so a majority held it, but"
-    speaks = {member.name for member in short if member.name in witnessing and read_to_end(member)}
-    torn = [member for member in short if member.name in speaks and may_have_reached(member, committed)]
-    if torn and len(voters) - len(ends - {member_id(member) for member in torn}) >= majority(len(voters)):
+    premise = f"{source} records entry {committed} as committed, so a quorum once had that entry, but"
+    complete = {member.name for member in lacking if member.name in candidate_names and read_to_end(member)}
+    torn = [member for member in lacking if member.name in complete and may_have_reached(member, committed)]
+    if torn and len(voters) - len(lacking_ids - {member_id(member) for member in torn}) >= majority(len(voters)):
         names = sorted(member.name for member in torn)
         return tuple(names), (
-            f"{known} {_logs_end(names)} before it in what looks like a write that the power cut tore: it may have been "
-            f"damaged later, and nobody knows what else was in it"
+            f"{premise} {_logs_end(names)} before it in an apparent torn write; the damage may have happened "
+            "after the write, and may hide more entries"
         )
-    named = sorted(speaks)
-    if not named:
+    suspects = sorted(complete)
+    if not suspects:
         return (), ""
     others = sorted(
-        {member.name for member in short if member.name not in speaks}
-        | {over[number] for number in over if number in voters}
+        {member.name for member in lacking if member.name not in complete}
+        | {in_other_cluster[peer_id] for peer_id in in_other_cluster if peer_id in voters}
     )
     if others:
-        return tuple(named), (
-            f"{known} {_logs_end(named)} before it, and so does what is left on {' and '.join(others)}, begun anew, cut short or "
-            f"restored: whether {' and '.join(named)} only lagged, or lost a tail as well, cannot be told, so that proves nothing"
+        return tuple(suspects), (
+            f"{premise} {_logs_end(suspects)} before it; the re-created, truncated or restored data on "
+            f"{' and '.join(others)} also lacks it; {' and '.join(suspects)} may have either lagged or lost "
+            "entries, and so cannot prove which writes were acknowledged"
         )
-    return tuple(named), (
-        f"{known} {_logs_end(named)} before it: these disks went back in time (an old image, a lost tail), and prove nothing"
+    return tuple(suspects), (
+        f"{premise} {_logs_end(suspects)} before it; these disks were rolled back (restored from an older image, or "
+        "truncated) and cannot prove which writes were acknowledged"
     )
 
 
 def _logs_end(names: Sequence[str]) -> str:
-    return f"the log of {names[0]} ends" if len(names) == 1 else f"the logs of {' and '.join(names)} end"
+    return f"the WAL of {names[0]} ends" if len(names) == 1 else f"the WALs of {' and '.join(names)} end"
 
 
 def _without_votes(
-    kept: Sequence[MemberEvidence],
-    anew: Collection[str],
-    logs: Sequence[MemberEvidence],
+    candidates: Sequence[MemberEvidence],
+    recreated: Collection[str],
+    with_wals: Sequence[MemberEvidence],
     sets: Sequence[VoterSet],
     head: MemberEvidence,
 ) -> tuple[tuple[str, ...], str]:
-    """The members that cannot have voted by right for a leader of the highest log, and what that means, where too few are left
-    that can: nobody votes for a log that ends in an earlier term than its own (the Raft paper, 5.4.1), and a disk that was begun
-    ``anew`` has no right to vote before it was. Of those, the ``kept`` ones are named: the others are no witnesses anyhow."""
+    """Find an election in the WAL of ``head`` that cannot have had a valid quorum. Return the suspects and an
+    explanation.
+
+    A member never votes for a log that ends in an earlier term than its own (Raft paper, section 5.4.1). A vote that a
+    wiped member cast before it had a WAL again is not valid either. Only members in ``candidates`` are named as
+    suspects, because the rest are already excluded from the proof.
+    """
     if not sets or head.wal is None:
         return (), ""
     voters = sets[-1].voters
-    for before, run in itertools.pairwise(head.wal.runs):
-        if run.first != before.last + 1:
+    for previous, entries in itertools.pairwise(head.wal.runs):
+        if entries.first != previous.last + 1:
             continue
-        against = {
+        ineligible = {
             member_id(member): member.name
-            for member in logs
+            for member in with_wals
             if member is not head
             and member_id(member) in voters
             and not runs_now(member)
-            and (_holds_of(member, before.term, run.term) or (member.name in anew and _born_in(member) >= run.term))
+            and (
+                _holds_of(member, previous.term, entries.term)
+                or (member.name in recreated and _born_in(member) >= entries.term)
+            )
         }
-        if len(voters) - len(against) >= majority(len(voters)):
+        if len(voters) - len(ineligible) >= majority(len(voters)):
             continue
-        return tuple(sorted(set(against.values()) & {member.name for member in kept})), (
-            f"the logs of {' and '.join(sorted(against.values()))} hold entries of a later term than {head.name}'s entry "
-            f"{before.last}, or were begun later: they cannot have voted by right for its leader of term {run.term}, and without "
-            f"them there is no majority. A disk was emptied, or went back in time, and two histories may have been acknowledged"
+        return tuple(sorted(set(ineligible.values()) & {member.name for member in candidates})), (
+            "a disk was wiped or rolled back, and writes may have been acknowledged on two timelines: the "
+            f"leader of term {entries.term} had no quorum without {' and '.join(sorted(ineligible.values()))}, whose "
+            f"WALs rule out a valid vote (they have entries from a later term than {head.name}'s entry "
+            f"{previous.last}, or were created after the election)"
         )
     return (), ""
 
@@ -280,30 +331,32 @@ def _born_in(member: MemberEvidence) -> int:
 
 
 def _holds_of(member: MemberEvidence, after: int, before: int) -> bool:
-    """Whether a log has an entry of a term between two."""
-    return member.wal is not None and any(after < run.term < before for run in member.wal.runs)
+    """Return whether the member's WAL has an entry with ``after < term < before``."""
+    return member.wal is not None and any(after < entries.term < before for entries in member.wal.runs)
 
 
 def runs_now(member: MemberEvidence) -> bool:
-    """Whether an etcd runs on a log: it was read at another moment than the others, and has gone on since."""
+    """Return whether the member's etcd is running, in which case its WAL may have grown since it was read."""
     return member.status is not None or (member.known_process is not None and member.known_process.running)
 
 
 def may_have_reached(member: MemberEvidence, index: int) -> bool:
-    """Whether what cannot be read at a log's end may hide an entry. Of what looks like a torn write it is one page at most: etcd
-    writes its log in pages."""
-    log = member.log
-    if not isinstance(log, LogEvidence) or log.end == "clean":
+    """Return whether the unreadable tail of the member's WAL could extend to entry ``index``.
+
+    An apparent torn write hides at most one page, because etcd writes its WAL in pages.
+    """
+    wal = member.log
+    if not isinstance(wal, LogEvidence) or wal.end == "clean":
         return False
-    most = MOST_TORN if log.end == "torn" else log.behind
-    return most is None or index - _end(member) <= most
+    max_hidden = MOST_TORN if wal.end == "torn" else wal.behind
+    return max_hidden is None or index - _end(member) <= max_hidden
 
 
 def unreadable_behind(member: MemberEvidence, index: int) -> bool:
-    """Whether a log held entries behind one that cannot be read there any more."""
-    return member.wal is not None and any(run.last > index for run in member.wal.unreadable)
+    """Return whether the member's WAL has unreadable entries after ``index``."""
+    return member.wal is not None and any(entries.last > index for entries in member.wal.unreadable)
 
 
 def _end(member: MemberEvidence) -> int:
     assert member.wal
-    return max([member.wal.last_index, *(run.last for run in member.wal.unreadable)])
+    return max([member.wal.last_index, *(entries.last for entries in member.wal.unreadable)])
