@@ -1,1 +1,1 @@
-"""The values that a survey collects, and pure arithmetic on them. The verdict reads only these."""
+"""The data types that a survey collects, and pure functions on them. They are the only input to the verdict."""

@@ -1,4 +1,7 @@
-"""Stable codes in a survey, with their meanings. Runs on the hosts too: Python 3.8, standard library only."""
+"""Stable codes used in a survey, and their meanings.
+
+This module also runs on hosts, so it is limited to Python 3.8 and the standard library.
+"""
 
 from __future__ import annotations
 
@@ -25,25 +28,25 @@ UnknownCode = Literal[
 
 UNKNOWN: dict[UnknownCode, str] = {
     "absent": "The file or directory does not exist, or the WAL directory has no WAL file.",
-    "empty": "The file exists and holds no data.",
-    "invalid": "The file was read and cannot be used: it is damaged, or of another format.",
-    "denied": "This user may not read it.",
-    "io-error": "The disk or the operating system failed to read it.",
-    "changed": "It changed while it was being read.",
-    "unreachable": "Its host cannot be reached.",
-    "not-installed": "No etcd is installed on the host.",
-    "no-python": "Reading it needs Python, and the host has none.",
+    "empty": "The file exists but contains no data.",
+    "invalid": "The file was read, but it is damaged or has the wrong format.",
+    "denied": "The user does not have permission to read the file.",
+    "io-error": "The disk or the operating system returned a read error.",
+    "changed": "The file changed while it was being read.",
+    "unreachable": "The host is unreachable.",
+    "not-installed": "etcd is not installed on the host.",
+    "no-python": "Reading this value requires Python, which the host does not have.",
     "not-running": "The member's etcd is not running.",
-    "auth-denied": "The member's etcd is running and denies the request: credentials are missing or wrong.",
-    "no-answer": "The member's etcd is running and gave no usable answer.",
-    "skipped": "This survey did not look for it.",
-    "undetermined": "It is computed from other evidence, which is missing or inconclusive.",
-    "failed": "Another error prevented reading it.",
-    "unspecified": "The saved file has no code that this version knows. Treated as not read.",
+    "auth-denied": "The member's etcd is running, but denied the request because credentials are missing or wrong.",
+    "no-answer": "The member's etcd is running, but returned no usable response.",
+    "skipped": "The survey did not collect this value.",
+    "undetermined": "The value depends on other evidence that is missing or inconclusive.",
+    "failed": "The value could not be read because of some other error.",
+    "unspecified": "The saved file has no code that this version recognizes. The value is treated as not read.",
 }
 
 HOLDS_NOTHING: tuple[UnknownCode, ...] = ("absent", "empty")
-"""The only codes that prove that a member's db or WAL holds no data."""
+"""The only codes that prove that a member's db or WAL contains no data."""
 
 LogRefusalCode = Literal[
     "wal-truncated-by-etcd",
@@ -62,11 +65,11 @@ LOG_REFUSAL: dict[LogRefusalCode, str] = {
     "snap-missing": "No .snap file is usable, and the WAL does not reach back to its first entry.",
     "wal-starts-after-snap": "The WAL does not reach back to the .snap file that etcd would load.",
     "wal-damaged": "A WAL record is damaged.",
-    "wal-metadata-missing": "The WAL has no cluster id or no hard state.",
+    "wal-metadata-missing": "The WAL has no cluster ID or no hard state.",
     "wal-gap": "Entries are missing in the middle of the WAL.",
     "snap-ahead-of-db": "The newest .snap file is ahead of the db.",
     "db-ahead-of-wal": "The db is ahead of the WAL, so etcd would skip new entries as already applied.",
-    "unspecified": "The saved file has no code that this version knows.",
+    "unspecified": "The saved file has no code that this version recognizes.",
 }
 
 ComparisonKind = Literal["records", "revision", "not-compared"]

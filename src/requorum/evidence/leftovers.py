@@ -1,6 +1,6 @@
-"""What lies in, beside and around a member's data dir other than what etcd reads at its start. Frozen, serialisable.
+"""Data types for the files in and near a data dir that etcd does not read at startup.
 
-Sizes are bytes; a revision or an index of 0 was not found.
+Sizes are in bytes. A revision or index of 0 means that none was found.
 """
 
 from __future__ import annotations
@@ -16,12 +16,18 @@ FOREIGN = "foreign"
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class FoundFile:
-    """One file. ``kind``: a "cut-off log" (``.wal.broken``: the file as it was before etcd repaired it by cutting), a
-    "received db" (``INDEX.snap.db``: a whole one that a leader sent), a "db" (a saved snapshot or a copy, told by its content),
-    "temporary" (etcd's, left half written), or "foreign" (not etcd's; a folder's path ends in a slash).
+    """A leftover file in or next to a data dir.
 
-    ``inside``: it lies in the data dir, not beside it. ``ids`` and ``urls`` are the members that a db names; ``note`` says
-    why it could not be read.
+    ``kind`` is one of:
+
+    - "cut-off log": a ``.wal.broken`` file, the original of a WAL file that etcd's repair truncated.
+    - "received db": an ``INDEX.snap.db`` file, a complete db sent by a leader.
+    - "db": a saved snapshot or a copy of a db, recognized by its contents.
+    - "temporary": a file that etcd left partly written.
+    - "foreign": a file that does not belong to etcd. The path of a directory ends with a slash.
+
+    ``inside`` is true for a file within the data dir. ``ids`` and ``urls`` identify the members listed in a db.
+    ``note`` explains why the file could not be read.
     """
 
     path: str
@@ -38,8 +44,11 @@ class FoundFile:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class FoundFolder:
-    """Another folder with the db or the log of a member. ``path`` is what requorum takes as DIR; ``named_in`` the file of
-    configuration (often a backup of one) that names it."""
+    """A directory other than the data dir that contains a member's db or WAL.
+
+    ``path`` can be passed to requorum as a DIR argument. ``named_in`` is the configuration file that refers to the
+    directory, often a backup copy.
+    """
 
     path: str
     inside: bool = False
@@ -59,14 +68,17 @@ class FoundFolder:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class FoundRun:
-    """What a run of requorum's keeps beside a data dir. ``state`` is as ``requorum runs`` shows it; ``holds`` are the folders
-    with this member's data that are not empty (``old``, ``old-wal``, ``copy``, …).
+    """The work directory that a requorum run keeps next to a data dir.
 
-    A rebuild that was proven records the id of the cluster that it made, and the revision of its source before any bump. Both
-    are 0 for other runs, and the revision is 0 unless it is exact. ``source_db`` is the file that it was rebuilt from.
-    ``discarded`` is the number of writes that the run's rollback took out of service, or -1 if they could not be counted.
-    ``undone``: a run that has since been cleaned up brought those writes back. ``least_revision`` is the lowest revision at which
-    the run's members started. A revision bump skipped the revisions after ``bumped_from`` up to there; it is 0 without one.
+    - ``state``: the run's state, as shown by ``requorum runs``.
+    - ``holds``: the non-empty subdirectories with this member's data, such as ``old``, ``old-wal`` and ``copy``.
+    - ``rebuilt_cluster_id``: the ID of the cluster that a verified rebuild created, or 0 for other runs.
+    - ``source_revision``: the revision of that rebuild's source before any bump, or 0 if it is not known exactly.
+    - ``source_db``: the file that the cluster was rebuilt from.
+    - ``discarded``: the number of writes that the run's rollback set aside, or -1 if they could not be counted.
+    - ``undone``: whether another run, which has since been cleaned up, restored those writes.
+    - ``least_revision``: the lowest revision at which the run's members started.
+    - ``bumped_from``: the last revision before a bump to ``least_revision``, or 0 if there was no bump.
     """
 
     run: str
@@ -84,19 +96,21 @@ class FoundRun:
 
     @property
     def bumped_to(self) -> int:
-        """The last revision that the run's bump skipped; 0 without one."""
+        """The last revision that the run's revision bump skipped, or 0 if there was no bump."""
         return self.least_revision if self.bumped_from else 0
 
     @property
     def half_done(self) -> bool:
-        """Whether it was neither finished nor taken back."""
+        """Whether the run has neither finished nor been rolled back."""
         return self.state not in ("finished", "rolled back")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class HeldFile:
-    """A file that a running etcd has open under no name in the data dir: ``path`` is where it was when it was ``deleted``,
-    else where it is now."""
+    """A file that a running etcd has open but that is no longer in the data dir.
+
+    ``path`` is its current location, or its last location if it was deleted.
+    """
 
     pid: int
     fd: int
@@ -106,7 +120,7 @@ class HeldFile:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Unread:
-    """A file or folder that was not looked at, and why."""
+    """A file or directory that was not read, with the reason."""
 
     path: str
     why: str
@@ -114,9 +128,13 @@ class Unread:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ServerLogMarks:
-    """The last entry that a member's etcd knew to be committed, and the highest revision that it had, by what it wrote in its
-    own log (``where``) since its last start, as member ``member_id``; 0 where it wrote of none. ``unread``: why that log, which
-    is there, could not be read."""
+    """The progress that etcd has reported in its server log since it last started.
+
+    - ``member_id``: the member ID that etcd logged.
+    - ``index``, ``revision``: the highest commit index and revision logged, or 0 if none was logged.
+    - ``where``: the location of the server log.
+    - ``unread``: why an existing server log could not be read.
+    """
 
     member_id: int = 0
     index: int = 0
@@ -127,7 +145,12 @@ class ServerLogMarks:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Leftovers:
-    """All of that for one member. ``v2_keys`` counts the keys of the v2 API, which no db holds; ``v2_some`` names a few."""
+    """Everything found in and near one member's data dir, other than its db and WAL.
+
+    - ``held``: files that were moved or deleted while etcd has them open.
+    - ``v2_keys``: the number of v2 API keys, which are not stored in any db. ``v2_some`` lists a few examples.
+    - ``written``: the progress reported in the server log.
+    """
 
     files: tuple[FoundFile, ...] = ()
     folders: tuple[FoundFolder, ...] = ()

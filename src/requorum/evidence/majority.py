@@ -1,6 +1,7 @@
-"""Members that went through the same log must hold the same: where they do not, the majority outvotes the one that differs.
+"""Interpret the db comparisons made by :mod:`requorum.survey.compare.dbs`.
 
-Pure; the comparing itself is in :mod:`requorum.survey.compare.dbs`.
+Members that applied the same WAL must have the same data. If they differ, the majority outvotes the rest. A member
+whose WAL shares no entry with the others is called disjoint, and can be compared only by its db.
 """
 
 from collections import Counter
@@ -12,51 +13,58 @@ from requorum.evidence.timelines import highest_revision
 
 
 def outvoted(compared: Sequence[Comparison]) -> tuple[dict[str, str], str]:
-    """The members that differ from a majority of those compared, each with what differs; and what nobody can settle."""
-    out: dict[str, str] = {}
+    """Return the members that differ from a majority, each with the difference, and a description of the first tie."""
+    minority: dict[str, str] = {}
     tie = ""
     for comparison in compared:
-        stands = [stand for stand in comparison.stands if stand.member not in out]
-        votes = Counter(stand.value for stand in stands)
+        results = [result for result in comparison.stands if result.member not in minority]
+        votes = Counter(result.value for result in results)
         if len(votes) < 2:
             continue
-        value, most = votes.most_common(1)[0]
-        if 2 * most > len(stands):
-            for stand in stands:
-                if stand.value != value:
-                    with_them = ", ".join(other.member for other in stands if other.value == value)
-                    out[stand.member] = f"{comparison.what}: {stand.value} here, {value} on {with_them}"
+        value, vote_count = votes.most_common(1)[0]
+        if 2 * vote_count > len(results):
+            for result in results:
+                if result.value != value:
+                    majority_names = ", ".join(other.member for other in results if other.value == value)
+                    minority[result.member] = (
+                        f"{comparison.what}: {result.value} on {result.member}, but {value} on {majority_names}"
+                    )
         else:
-            tie = tie or f"{comparison.what}: " + ", ".join(f"{stand.member} {stand.value}" for stand in stands)
-    return out, tie
+            tie = tie or f"{comparison.what}: " + ", ".join(f"{result.value} on {result.member}" for result in results)
+    return minority, tie
 
 
 def not_compared(member: MemberEvidence, untied: Sequence[Comparison]) -> bool:
-    """Whether nobody knows if a disk that no log ties to the others holds what they do."""
-    return any(one.kind == "not-compared" for one in _of(member, untied))
+    """Return whether the member's WAL shares no entry with the others and its db could not be compared with theirs."""
+    return any(comparison.kind == "not-compared" for comparison in _of(member, untied))
 
 
 def not_found_again(member: MemberEvidence, untied: Sequence[Comparison]) -> int:
-    """At most so many of the last writes on a disk that no log ties to the others have left no trace there, although all before
-    them have: they were changed or deleted since, as far as anybody can tell. 0 where nothing was compared, or it differs."""
-    told = [one for one in _of(member, untied) if one.of_records]
-    if not told or not all(one.agreed for one in told):
+    """Return an upper bound on the member's newest writes that the other dbs could not confirm.
+
+    This applies to a member whose WAL shares no entry with the others. The writes may have been overwritten or deleted
+    since. Return 0 if nothing was compared or the dbs differ.
+    """
+    comparisons = [comparison for comparison in _of(member, untied) if comparison.of_records]
+    if not comparisons or not all(comparison.agreed for comparison in comparisons):
         return 0
-    return writes_after(member, max(one.records_up_to for one in told))
+    return writes_after(member, max(comparison.records_up_to for comparison in comparisons))
 
 
 def held_alone(member: MemberEvidence, untied: Sequence[Comparison]) -> int:
-    """At most so many writes are on a disk that no log ties to the others, and not in what those hold; 0 where nothing shows
-    any."""
-    told = _of(member, untied)
-    shared = max((one.records_up_to for one in told if one.agreed), default=1)
-    return 0 if all(one.agreed for one in told) else max(writes_after(member, shared), 1)
+    """Return an upper bound on the writes that only this member has, or 0 if no comparison shows a difference.
+
+    This applies to a member whose WAL shares no entry with the others.
+    """
+    comparisons = _of(member, untied)
+    shared = max((comparison.records_up_to for comparison in comparisons if comparison.agreed), default=1)
+    return 0 if all(comparison.agreed for comparison in comparisons) else max(writes_after(member, shared), 1)
 
 
 def writes_after(member: MemberEvidence, revision: int) -> int:
-    """Return an upper bound of the writes on a member's disk after a revision."""
+    """Return an upper bound on the writes on the member's disk after ``revision``."""
     return revision_bumps.writes_between(revision, highest_revision(member), revision_bumps.of_member(member))
 
 
-def _of(member: MemberEvidence, untied: Sequence[Comparison]) -> list[Comparison]:
-    return [one for one in untied if one.stands and one.stands[0].member == member.name]
+def _of(member: MemberEvidence, disjoint: Sequence[Comparison]) -> list[Comparison]:
+    return [comparison for comparison in disjoint if comparison.stands and comparison.stands[0].member == member.name]

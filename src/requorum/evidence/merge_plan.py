@@ -1,15 +1,14 @@
-"""One log out of those of several members: which entries of which log, and why they are the right ones. Pure.
+"""Plan a merged WAL: choose which entries to take from which member, and record why each choice is correct.
 
-What is followed is the highest log by (last term, last index): raft would go on from it, and with a majority of voters'
-logs read it holds every acknowledged write. Where a record of it is damaged or missing, another member's takes its
-place, because of two properties of raft (the Raft paper, figure 3):
+The merge follows the most up-to-date WAL by (last term, last index). Raft would continue from that WAL, and it has
+every acknowledged write if a majority of the voters' WALs were read. Its damaged or missing entries are taken from
+other members, based on two properties of raft (Raft paper, figure 3):
 
-- Log Matching: two logs that hold an entry of the same index and term are the same up to it. So all that another log
-  holds up to such an entry is what the highest log held.
-- A term has one leader, and that makes one entry for an index. Terms never fall along a log. So between two entries of
-  one term all are of that term, and an entry of that term at a missing index is the one that is missing.
+- Log Matching: two logs that have an entry with the same index and term are identical up to that entry.
+- A term has one leader, which creates one entry per index, and terms never decrease along a log. A gap between two
+  entries of one term can therefore be filled with entries of that term from any member.
 
-An entry that neither proves is taken only if its term may stand there, and is said to be unproven.
+An entry that neither property covers is used only if its term fits between its neighbors, and is marked as unproven.
 """
 
 from collections.abc import Iterable, Sequence
@@ -33,7 +32,10 @@ _NO_TERM = 1 << 62
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Route:
-    """How far the followed log leads from a db (from nothing when ``base`` is None), and over which pieces."""
+    """The WAL slices to replay onto the db of ``base``, or onto an empty store if ``base`` is None.
+
+    ``follows`` names the member whose WAL the slices reconstruct.
+    """
 
     follows: str
     base: MemberEvidence | None
@@ -45,7 +47,7 @@ class Route:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class _Stretch:
-    """Entries of one term that are known to stand in the followed log."""
+    """Consecutive entries of one term that ``member`` can contribute to the merged WAL."""
 
     first: int
     last: int
@@ -58,25 +60,31 @@ class _Stretch:
 def routes(
     members: Sequence[MemberEvidence], without: Sequence[str] = (), forks: Sequence[Fork] = ()
 ) -> tuple[Route, ...]:
-    """The best route of each history that the members' logs tell, where it takes more than one member's own log.
+    """Return the best merge plan for each timeline that needs more than one member's own db and WAL.
 
-    Best is what leads furthest; then the db that leaves least to replay. The dbs of members ``without`` do not count.
+    The best plan reaches the highest index. Ties go to a proven plan, then to the db with the fewest entries to replay.
+    The dbs of the members in ``without`` are not used.
     """
     clusters = sorted({member.wal.cluster_id for member in members if member.wal})
-    found = []
+    plans = []
     for cluster in clusters:
         group = [member for member in members if member.wal and member.wal.cluster_id == cluster]
-        own = [member for member in members if member in group or (member.wal is None and len(clusters) == 1)]
-        own = [member for member in own if member.name not in without]
+        bases = [member for member in members if member in group or (member.wal is None and len(clusters) == 1)]
+        bases = [member for member in bases if member.name not in without]
         for head in heads(group, forks):
-            along = [member for member in group if agrees(member, head, forks)]
-            best = _best(head, along, [member for member in own if member in along or member.wal is None])
+            on_timeline = [member for member in group if agrees(member, head, forks)]
+            best = _best(head, on_timeline, [member for member in bases if member in on_timeline or member.wal is None])
             if best is not None:
-                found.append(best)
-    elsewhere = {member.name: member.wal.wal_dir for member in members if member.wal and member.wal.cut_by_etcd}
+                plans.append(best)
+    broken_copies = {member.name: member.wal.wal_dir for member in members if member.wal and member.wal.cut_by_etcd}
     return tuple(
-        replace(route, pieces=tuple(replace(piece, wal_dir=elsewhere.get(piece.member, "")) for piece in route.pieces))
-        for route in found
+        replace(
+            plan,
+            pieces=tuple(
+                replace(wal_slice, wal_dir=broken_copies.get(wal_slice.member, "")) for wal_slice in plan.pieces
+            ),
+        )
+        for plan in plans
     )
 
 
@@ -86,171 +94,180 @@ def _log(member: MemberEvidence) -> LogEvidence:
 
 
 def _best(followed: MemberEvidence, group: Sequence[MemberEvidence], bases: Sequence[MemberEvidence]) -> Route | None:
-    """The best route of one history; onto a db that was altered only where there is no other."""
-    stretches = _history(followed, [member for member in group if member is not followed])
+    """Return the best merge plan for one timeline, or None. Use an altered db only if there is no alternative."""
+    segments = _history(followed, [member for member in group if member is not followed])
     sound = [
         member
         for member in bases
         if member.readable_db
         and member.readable_db.sound
-        and _lies_on(member.readable_db, stretches)
+        and _lies_on(member.readable_db, segments)
         and _kind(member) not in _NO_BASE
     ]
-    whole = [member for member in sound if _kind(member) != "altered"]
-    # What a log says that a restore began comes on top of a db; so may one whose beginning cannot be read.
-    begins = {_log(member).restored_at for member in group}
-    empty = 0 in begins and begins <= {0, None}
-    best = _furthest(followed, stretches, whole, empty) or _furthest(followed, stretches, sound, empty)
-    if best is None or (best.base is not None and {piece.member for piece in best.pieces} == {best.base.name}):
+    unaltered = [member for member in sound if _kind(member) != "altered"]
+    # A WAL that starts from a restore needs a base db. A WAL whose start is unreadable may need one too.
+    restore_indexes = {_log(member).restored_at for member in group}
+    starts_empty = 0 in restore_indexes and restore_indexes <= {0, None}
+    best = _furthest(followed, segments, unaltered, starts_empty) or _furthest(followed, segments, sound, starts_empty)
+    if best is None or (best.base is not None and {wal_slice.member for wal_slice in best.pieces} == {best.base.name}):
         return None
     return best
 
 
 def _furthest(
-    followed: MemberEvidence, stretches: Sequence[_Stretch], bases: Sequence[MemberEvidence], empty: bool
+    followed: MemberEvidence, segments: Sequence[_Stretch], bases: Sequence[MemberEvidence], starts_empty: bool
 ) -> Route | None:
-    found: list[Route | None] = []
+    plans: list[Route | None] = []
     reached = 0
     for base in bases:
         assert base.readable_db
         reached = max(reached, base.readable_db.applied_index)
-        near = stretches if base is followed else _nearest(base, stretches)
-        found.append(_route(followed.name, base, base.readable_db.applied_index, near))
-    alone = _route(followed.name, None, 0, stretches) if empty else None
-    found.append(alone if alone is not None and alone.to_index > reached else None)
+        preferred = segments if base is followed else _nearest(base, segments)
+        plans.append(_route(followed.name, base, base.readable_db.applied_index, preferred))
+    from_empty = _route(followed.name, None, 0, segments) if starts_empty else None
+    plans.append(from_empty if from_empty is not None and from_empty.to_index > reached else None)
     return max(
-        (route for route in found if route is not None),
-        key=lambda route: (route.to_index, all(piece.proven for piece in route.pieces), route.from_index),
+        (plan for plan in plans if plan is not None),
+        key=lambda plan: (plan.to_index, all(wal_slice.proven for wal_slice in plan.pieces), plan.from_index),
         default=None,
     )
 
 
-def _lies_on(db: DbEvidence, stretches: Sequence[_Stretch]) -> bool:
-    """Whether a db's last entry is one of this history, as far as the terms tell (3.4 does not save the term)."""
+def _lies_on(db: DbEvidence, segments: Sequence[_Stretch]) -> bool:
+    """Return whether the term of the db's last entry is compatible with this timeline. etcd 3.4 does not store that
+    term.
+    """
     if db.applied_index != db.consistent_index:
-        return True  # its index and term are refuted already; its records lie where its own log wrote them
-    term = _term_at(stretches, db.consistent_index)
+        return True  # the stored index and term are known to be wrong, and the db was aligned by its records instead
+    term = _term_at(segments, db.consistent_index)
     return not term or not db.term or term == db.term
 
 
 _NO_BASE = ("refuted", "unclear")
-"""Of dbs onto which no log can be replayed: another's, or of nobody knows which entry."""
+"""The alignment kinds that rule out a replay: the db came from another WAL, or its last applied entry is unknown."""
 
 
 def _kind(member: MemberEvidence) -> str:
-    footing = member.readable_db.footing if member.readable_db else None
-    return footing.kind if isinstance(footing, WalAlignment) else ""
+    alignment = member.readable_db.footing if member.readable_db else None
+    return alignment.kind if isinstance(alignment, WalAlignment) else ""
 
 
-def _term_at(stretches: Iterable[_Stretch | TermRange], index: int) -> int:
-    return next((stretch.term for stretch in stretches if stretch.first <= index <= stretch.last), 0)
+def _term_at(segments: Iterable[_Stretch | TermRange], index: int) -> int:
+    return next((segment.term for segment in segments if segment.first <= index <= segment.last), 0)
 
 
-def _route(follows: str, base: MemberEvidence | None, index: int, stretches: Sequence[_Stretch]) -> Route | None:
-    """From entry ``index`` on as far as there is no gap."""
-    pieces: list[WalSlice] = []
-    term, to = 0, index
-    for stretch in sorted(stretches, key=lambda stretch: stretch.first):
-        if stretch.last <= to:
+def _route(follows: str, base: MemberEvidence | None, index: int, segments: Sequence[_Stretch]) -> Route | None:
+    """Return a plan that covers the entries after ``index`` up to the first gap, or None if there are no such entries."""
+    slices: list[WalSlice] = []
+    term, to_index = 0, index
+    for segment in sorted(segments, key=lambda segment: segment.first):
+        if segment.last <= to_index:
             continue
-        if stretch.first > to + 1:
+        if segment.first > to_index + 1:
             break
-        piece = WalSlice(member=stretch.member, first=to + 1, last=stretch.last, why=stretch.why, proven=stretch.proven)
-        before = pieces[-1] if pieces else None
-        if before is not None and replace(before, first=piece.first, last=piece.last) == piece:
-            pieces[-1] = replace(before, last=piece.last)
+        wal_slice = WalSlice(
+            member=segment.member, first=to_index + 1, last=segment.last, why=segment.why, proven=segment.proven
+        )
+        previous = slices[-1] if slices else None
+        if previous is not None and replace(previous, first=wal_slice.first, last=wal_slice.last) == wal_slice:
+            slices[-1] = replace(previous, last=wal_slice.last)
         else:
-            pieces.append(piece)
-        term, to = stretch.term, stretch.last
-    if to == index:
+            slices.append(wal_slice)
+        term, to_index = segment.term, segment.last
+    if to_index == index:
         return None
-    return Route(follows=follows, base=base, from_index=index, to_index=to, to_term=term, pieces=tuple(pieces))
+    return Route(follows=follows, base=base, from_index=index, to_index=to_index, to_term=term, pieces=tuple(slices))
 
 
 def _history(followed: MemberEvidence, others: Sequence[MemberEvidence]) -> list[_Stretch]:
-    """Every entry of the followed log that some log holds."""
-    why = "the highest log"
+    """Reconstruct the WAL of ``followed`` as far as possible, filling its gaps from ``others``."""
+    reason = "this is the most up-to-date WAL"
     known = [
-        _Stretch(first=run.first, last=run.last, term=run.term, member=followed.name, why=why)
-        for run in _log(followed).runs
+        _Stretch(first=entries.first, last=entries.last, term=entries.term, member=followed.name, why=reason)
+        for entries in _log(followed).runs
     ]
-    left = list(others)
+    remaining = list(others)
     while True:
-        matched = [(member, index) for member in left if (index := last_shared(_log(member).runs, known))]
+        matched = [(member, index) for member in remaining if (index := last_shared(_log(member).runs, known))]
         if not matched:
             break
         other, index = max(matched, key=lambda pair: (pair[1], pair[0].name))
-        left.remove(other)
+        remaining.remove(other)
         if _contradicts(_log(other).runs, known, index):
             others = [member for member in others if member is not other]
             continue
-        known += _missing(other, known, 1, index, f"same term as the highest log at entry {index}")
+        known += _missing(other, known, 1, index, f"same term as the most up-to-date WAL at entry {index}")
     for gap, terms in _gaps(known, followed):
         if terms[0] == terms[1]:
             for other in others:
-                inside = _missing(other, known, gap.first, gap.last, f"of term {terms[0]}, as its neighbours")
-                known += [stretch for stretch in inside if stretch.term == terms[0]]
+                fillers = _missing(
+                    other, known, gap.first, gap.last, f"same term ({terms[0]}) as the entries before and after the gap"
+                )
+                known += [segment for segment in fillers if segment.term == terms[0]]
     for gap, terms in _gaps(known, followed):
         for other in sorted(others, key=lambda member: _log(member).last, reverse=True):
-            inside = _missing(other, known, gap.first, gap.last, "nothing proves that the highest log held the same")
-            known += [replace(stretch, proven=False) for stretch in inside if terms[0] <= stretch.term <= terms[1]]
-    return sorted(known, key=lambda stretch: stretch.first)
+            fillers = _missing(other, known, gap.first, gap.last, "not proven to match the most up-to-date WAL")
+            known += [replace(segment, proven=False) for segment in fillers if terms[0] <= segment.term <= terms[1]]
+    return sorted(known, key=lambda segment: segment.first)
 
 
 def _gaps(known: Sequence[_Stretch], followed: MemberEvidence) -> list[tuple[IndexRange, tuple[int, int]]]:
-    """What is missing below the last entry, with the terms before and behind it (0 where nothing comes before)."""
+    """Return each missing index range with the terms just before and after it. The term before a leading gap is 0."""
     last = _log(followed).last_index
     missing = minus(
-        [IndexRange(first=1, last=last)], [IndexRange(first=stretch.first, last=stretch.last) for stretch in known]
+        [IndexRange(first=1, last=last)], [IndexRange(first=segment.first, last=segment.last) for segment in known]
     )
     return [(gap, (_term_at(known, gap.first - 1), _term_at(known, gap.last + 1) or _NO_TERM)) for gap in missing]
 
 
 def last_shared(runs: Iterable[TermRange], others: Sequence[_Stretch | TermRange]) -> int:
-    """The last index at which two logs hold an entry of the same term: they are the same up to it. 0 when there is none."""
+    """Return the last index at which two WALs have the same term, or 0. The WALs are identical up to that index."""
     index = 0
-    for run in runs:
-        for stretch in others:
-            first, last = max(run.first, stretch.first), min(run.last, stretch.last)
-            if first <= last and run.term == stretch.term:
+    for entries in runs:
+        for segment in others:
+            first, last = max(entries.first, segment.first), min(entries.last, segment.last)
+            if first <= last and entries.term == segment.term:
                 index = max(index, last)
     return index
 
 
-def _contradicts(runs: Sequence[TermRange], known: Sequence[_Stretch], index: int) -> bool:
-    """Whether a log differs below an entry that it shares: then they are not of one raft group, whatever their ids say."""
-    for run in runs:
-        for stretch in known:
-            first, last = max(run.first, stretch.first), min(run.last, stretch.last, index)
-            if first <= last and run.term != stretch.term:
+def _contradicts(term_ranges: Sequence[TermRange], known: Sequence[_Stretch], index: int) -> bool:
+    """Return whether two WALs disagree on a term before their shared entry ``index``.
+
+    If so, they belong to different raft groups, even if their cluster IDs are equal.
+    """
+    for entries in term_ranges:
+        for segment in known:
+            first, last = max(entries.first, segment.first), min(entries.last, segment.last, index)
+            if first <= last and entries.term != segment.term:
                 return True
     return False
 
 
 def _missing(other: MemberEvidence, known: Sequence[_Stretch], first: int, last: int, why: str) -> list[_Stretch]:
-    """What a log holds from ``first`` to ``last`` that is not known yet."""
-    have = [IndexRange(first=stretch.first, last=stretch.last) for stretch in known]
+    """Return the entries from ``first`` to ``last`` that the WAL of ``other`` has and ``known`` lacks."""
+    covered = [IndexRange(first=segment.first, last=segment.last) for segment in known]
     return [
-        _Stretch(first=gap.first, last=gap.last, term=run.term, member=other.name, why=why)
-        for run in _log(other).runs
-        for gap in minus([IndexRange(first=max(run.first, first), last=min(run.last, last))], have)
+        _Stretch(first=gap.first, last=gap.last, term=entries.term, member=other.name, why=why)
+        for entries in _log(other).runs
+        for gap in minus([IndexRange(first=max(entries.first, first), last=min(entries.last, last))], covered)
     ]
 
 
-def _nearest(base: MemberEvidence, stretches: Sequence[_Stretch]) -> list[_Stretch]:
-    """The same history, from the base's own log where that holds it: then less has to be fetched from elsewhere."""
+def _nearest(base: MemberEvidence, segments: Sequence[_Stretch]) -> list[_Stretch]:
+    """Return ``segments`` with the entries taken from the WAL of ``base`` if possible, to copy less between hosts."""
     if base.wal is None:
-        return list(stretches)
-    proven = [stretch for stretch in stretches if stretch.proven]
+        return list(segments)
+    proven = [segment for segment in segments if segment.proven]
     index = last_shared(base.wal.runs, proven)
     if not index or _contradicts(base.wal.runs, proven, index):
-        return list(stretches)
-    why = f"same term as the highest log at entry {index}"
-    own = _missing(base, [], 1, index, why)
-    covered = [IndexRange(first=stretch.first, last=stretch.last) for stretch in own]
+        return list(segments)
+    reason = f"same term as the most up-to-date WAL at entry {index}"
+    local = _missing(base, [], 1, index, reason)
+    covered = [IndexRange(first=segment.first, last=segment.last) for segment in local]
     rest = [
-        replace(stretch, first=left.first, last=left.last)
-        for stretch in stretches
-        for left in minus([IndexRange(first=stretch.first, last=stretch.last)], covered)
+        replace(segment, first=remainder.first, last=remainder.last)
+        for segment in segments
+        for remainder in minus([IndexRange(first=segment.first, last=segment.last)], covered)
     ]
-    return sorted([*own, *rest], key=lambda stretch: stretch.first)
+    return sorted([*local, *rest], key=lambda segment: segment.first)

@@ -1,7 +1,7 @@
-"""What a survey found, as values only: frozen, versioned, serialisable.
+"""The immutable, versioned and serializable data types of a survey.
 
-Indexes and terms are raft's, revisions are etcd's main revisions, sizes are bytes, ids are numbers (printed in
-hexadecimal). What is not known is :class:`Unknown` with the reason, never ``None``.
+Indexes and terms are raft's, revisions are etcd's main revisions, and sizes are in bytes. IDs are integers, printed in
+hexadecimal. Evidence that could not be collected is stored as :class:`Unknown`, with the reason, instead of ``None``.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ SCHEMA = "requorum/Survey/v1"
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Unknown:
-    """A fact that could not be had. ``code`` is the cause; ``unknown`` explains it to people."""
+    """A placeholder for a value that could not be determined. ``code`` is the cause, and ``unknown`` is the message."""
 
     unknown: str
     code: UnknownCode = "unspecified"
@@ -47,7 +47,7 @@ def known(value: T | Unknown) -> T | None:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Fault:
-    """One damaged place in a file; ``index`` is the raft index of a damaged log record, 0 when it is none."""
+    """A damaged location in a file. ``index`` is the raft index of a damaged WAL entry, or 0 for other damage."""
 
     path: str
     offset: int
@@ -58,7 +58,7 @@ class Fault:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Peer:
-    """A member as a db records it."""
+    """An entry in a cluster's member list."""
 
     id: int
     name: str
@@ -69,20 +69,20 @@ class Peer:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class IndexRange:
-    """Indexes ``first`` to ``last``, both included."""
+    """The indexes from ``first`` to ``last``, inclusive."""
 
     first: int
     last: int
 
     @property
     def count(self) -> int:
-        """How many there are."""
+        """The number of indexes in the range."""
         return self.last - self.first + 1
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class TermRange:
-    """Whole log entries ``first`` to ``last`` of one term."""
+    """The intact WAL entries from ``first`` to ``last``, inclusive, which all have the same term."""
 
     first: int
     last: int
@@ -91,7 +91,7 @@ class TermRange:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class DbStatus:
-    """What reading a db in full showed. ``hash`` and the counts are those of ``etcdutl snapshot status``."""
+    """The result of reading a db in full. ``hash`` and the counts match the output of ``etcdutl snapshot status``."""
 
     hash: str
     revision: int
@@ -104,10 +104,18 @@ class DbStatus:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class WalAlignment:
-    """How far a db's data goes by the log beside it (:mod:`requorum.etcdfiles.replay.alignment`), with the reason where
-    that is not
-    its own index. ``extra``: revisions that it holds on top of what the log wrote. ``altered``: most of it is the log's, and
-    something in it is not (:mod:`requorum.etcdfiles.replay.provenance`)."""
+    """The WAL position at which a db's data ends (see :mod:`requorum.etcdfiles.replay.alignment`).
+
+    ``why`` explains any mismatch with the db's consistent index. ``kind`` is one of:
+
+    - "records": the entries up to the consistent index wrote the db's last revisions.
+    - "start": the WAL starts with a snapshot at the consistent index.
+    - "beyond": the db is ahead of the WAL by ``extra`` revisions.
+    - "moved": the data ends at ``index`` instead of the consistent index.
+    - "unclear": the consistent index is wrong, and ``index`` is the first of several possible ends.
+    - "altered": the WAL wrote most of the db's records, but not all (see :mod:`requorum.etcdfiles.replay.provenance`).
+    - "refuted": the db was not produced by this WAL.
+    """
 
     kind: Literal["records", "start", "beyond", "moved", "unclear", "altered", "refuted"]
     index: int
@@ -117,15 +125,19 @@ class WalAlignment:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class DbEvidence:
-    """A db file, last written at ``modified`` by its host's clock.
+    """The metadata and condition of a db file.
 
-    ``applied_index`` is the entry up to which its data goes: the consistent index, unless the records prove another
-    (etcd 3.5.0-3.5.2 save the two apart, etcd#13766; a db has no checksums). ``footing`` is what ties it to the log.
-    ``configuration``: the voters and learners of its confState, which a restore leaves stale. ``of_its_log``: every record of
-    it is a write of the log beside it, or of another of its history (looked at where members differ, or nothing else speaks for
-    it). ``bumped``: by so much a restore raised its revision, as far as that was looked for
-    (:mod:`requorum.survey.readers.since_restore`).
-    ``restored_revision``: a lower bound of the revision that it was restored with, without the bump; 0 if not known.
+    - ``modified``: the modification time, by the host's clock.
+    - ``applied_index``: the last entry reflected in the data. This is the consistent index unless the records prove
+      otherwise: a db has no checksums, and etcd 3.5.0 to 3.5.2 save the index and the data separately (etcd#13766).
+    - ``checked``: the result of reading the db in full.
+    - ``footing``: how the db aligns with the WAL.
+    - ``configuration``: the voters and learners in the db's confState, which is stale after a restore.
+    - ``of_its_log``: whether every record was verified against a WAL of the db's timeline. This is checked only if
+      members differ or nothing else confirms the db.
+    - ``bumped``: the revision bump of a restore, if the survey looked for one (see
+      :mod:`requorum.survey.readers.since_restore`).
+    - ``restored_revision``: a lower bound on the revision at the restore, excluding the bump, or 0 if unknown.
     """
 
     path: str
@@ -147,7 +159,7 @@ class DbEvidence:
     saved_snapshot: bool
     checked: DbStatus | Unknown
     faults: tuple[Fault, ...]
-    footing: WalAlignment | Unknown = Unknown(code="undetermined", unknown="no log to compare it with")
+    footing: WalAlignment | Unknown = Unknown(code="undetermined", unknown="no WAL is available to compare with the db")
     configuration: tuple[tuple[int, ...], tuple[int, ...]] = ((), ())
     of_its_log: bool = False
     bumped: int = 0
@@ -160,18 +172,18 @@ class DbEvidence:
 
     @property
     def alignment(self) -> WalAlignment | None:
-        """Where the db's data ends in its WAL, or None if that is unknown."""
+        """The WAL position at which the db's data ends, or None if it is unknown."""
         return known(self.footing)
 
     @property
     def sound(self) -> bool:
-        """Nothing wrong was found, in whatever was read of it."""
+        """Whether the parts of the db that were read are free of damage and revision gaps."""
         return not self.faults and (isinstance(self.checked, Unknown) or not self.checked.gaps)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class VoterSet:
-    """Who votes from ``index`` on."""
+    """The voters and learners of the cluster from entry ``index`` on."""
 
     index: int
     voters: tuple[int, ...]
@@ -180,8 +192,11 @@ class VoterSet:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class CutOff:
-    """What etcd's own repair cut off a log that has gone on differently since: entries ``fork`` to ``last`` in the copy at
-    ``path``, some of them known to be committed, with at most so many ``writes``."""
+    """Entries that etcd's own repair truncated from a WAL, which then continued with different entries.
+
+    The backup file at ``path`` has them as indexes ``fork`` to ``last``. Some are known to be committed. ``writes`` is
+    an upper bound on the writes among them.
+    """
 
     path: str
     fork: int
@@ -190,27 +205,32 @@ class CutOff:
 
 
 MOST_COMPACTIONS = 64
-"""So many of a log's last compactions are told."""
+"""The maximum number of recent compactions that a survey records for one WAL."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class LogEvidence:
-    """A member's WAL with its .snap files. ``wal_dir`` is the path of etcd's ``.wal.broken`` where that holds what etcd's own
-    repair has cut off: the log is then told as it was before.
+    """The contents and condition of a member's WAL and .snap files.
 
-    ``runs`` are all whole entries that were read; ``reads_from`` is the index of the .snap that etcd would start from
-    (0: from the beginning of the log), ``refusals`` why etcd would not start from there (``refusal_codes`` has the code of each,
-    in the same order), and ``possible_writes`` the whole entries above ``classified_above`` that could each add a revision.
-    ``peers`` are the members that entries of it added, with the URLs that they had then.
-
-    ``blank``: it reaches back to its first entry, and none of its entries is a client's. ``founders`` are the members that
-    its first entries name, ``born_term`` is the term in which it was begun (0 where that file is gone): 1 with a member that
-    founded the cluster, later with one that joined. ``restored_at`` is the index of the snapshot that a restore wrote behind
-    the members' entries; 0 where it begins at its first entry with an empty store, None where neither is seen.
-    ``compactions`` are the revisions to which its entries above ``classified_above`` compact, the last
-    :data:`MOST_COMPACTIONS`; ``shared_changes`` those of these entries that change what all dbs have in common (members,
-    versions, users). ``behind``: at most so many entries lie in what is broken at its end; None where nobody knows.
-    ``end`` is as the reader says, or :data:`SHORT`.
+    - ``wal_dir``: the WAL directory, or the ``.wal.broken`` file if that has entries which etcd's repair truncated. In
+      that case the other fields describe the WAL before the repair.
+    - ``runs``: all intact entries, as ranges by term.
+    - ``end``: how the WAL ends according to the reader, such as "clean" or "torn", or :data:`SHORT_END`.
+    - ``reads_from``: the index of the .snap file that etcd would load, or 0 if it would read the WAL from the start.
+    - ``refusals``, ``refusal_codes``: the reasons why etcd would not start from there, and their codes in the same
+      order.
+    - ``classified_above``: the index after which entries were classified by their effect.
+    - ``possible_writes``: the classified entries that could each add a revision.
+    - ``peers``: the members added by entries of this WAL, with their URLs at that time.
+    - ``blank``: whether the WAL reaches back to entry 1 and has no client request.
+    - ``founders``: the IDs of the initial members, from the bootstrap entries.
+    - ``born_term``: the term in which the WAL was created. It is 1 for an initial member, higher for a member that
+      joined, and 0 if the first file is gone.
+    - ``restored_at``: the index of the snapshot that a restore wrote after the bootstrap entries. It is 0 if the WAL
+      starts from an empty store, and None if its start is unknown.
+    - ``compactions``: the revisions of the last :data:`MAX_COMPACTIONS` compactions among the classified entries.
+    - ``shared_changes``: the classified entries that change members, versions or users.
+    - ``behind``: an upper bound on the entries hidden in a damaged tail, or None if unknown.
     """
 
     wal_dir: str
@@ -236,16 +256,16 @@ class LogEvidence:
     compactions: tuple[int, ...] = ()
     shared_changes: tuple[int, ...] = ()
     auth_enabled_at: int = 0
-    """The last classified entry that enables authentication, or 0."""
+    """The index of the last classified WAL entry that enables authentication, or 0."""
     users_changed_at: int = 0
-    """The last classified entry that changes who may log in, or 0."""
+    """The index of the last classified WAL entry that changes which users can log in, or 0."""
     cut_off: CutOff | None = None
     behind: int | None = None
     refusal_codes: tuple[LogRefusalCode, ...] = ()
 
     @property
     def last(self) -> tuple[int, int]:
-        """(term, index), the order in which raft compares logs."""
+        """The (term, index) of the last entry, by which raft decides which log is more up to date."""
         return self.last_term, self.last_index
 
     @property
@@ -259,21 +279,23 @@ class LogEvidence:
 
     @property
     def cut_by_etcd(self) -> bool:
-        """Whether etcd has cut this log, and it is told as it was before."""
+        """Whether etcd's repair truncated this WAL, so that this evidence comes from the ``.wal.broken`` copy."""
         return waldir.is_broken_copy(self.wal_dir)
 
     @property
     def end_is_read(self) -> bool:
-        """Whether the log was read to its end: no damage there but one torn last record with only zeroes behind."""
+        """Whether the WAL ends cleanly, or in a single torn record followed only by zeros."""
         return self.end in ("clean", "torn")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ReplayResult:
-    """The unbroken part of a log above the db's ``from_index``, and what a simulated replay comes to.
+    """The result of a simulated replay of the contiguous WAL entries after ``from_index`` onto a db.
 
-    ``revision`` is the store's after ``to_index``; ``writes`` the indexes that add a revision, exactly those when
-    ``doubts`` is empty, at most those otherwise.
+    - ``revision``: the store's revision after entry ``to_index``.
+    - ``writes``: the entries that add a revision.
+    - ``doubts``: the reasons why the result is not exact. If there are any, ``revision`` and ``writes`` are upper
+      bounds.
     """
 
     from_index: int
@@ -285,15 +307,20 @@ class ReplayResult:
 
 
 NOTHING = "nothing"
-"""What a snapshot comes to in which no record is as old as what the disks hold; in one without a checksum, hardly any."""
-NOT_COMPARED = "nothing: they could not be compared"
+"""The comparison value of a snapshot that has no record old enough to compare with the disks.
+
+A snapshot without a checksum also gets this value if it has too few such records.
+"""
+NOT_COMPARED = "the dbs could not be compared"
 SHORT = "short"
-"""How a log ends whose last file was cut, whole as its records are: what came behind them, nobody knows."""
+"""The value of ``LogEvidence.end`` if the last WAL file was truncated after an intact record. Later entries are
+unknown.
+"""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class MemberValue:
-    """What one member's data comes to."""
+    """One member's value in a comparison, such as a digest of its records or a revision."""
 
     member: str
     value: str
@@ -301,10 +328,11 @@ class MemberValue:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Comparison:
-    """What the members' data comes to at one point of their common history: it must be the same for all.
+    """A comparison of the members' data at one point of their shared timeline, where it should be identical.
 
-    ``kind`` is what was compared: the records up to revision ``up_to``, or the revision after entry ``up_to``. ``what`` says
-    the same for people.
+    - ``kind``: whether it compares the records up to revision ``up_to`` or the revision after entry ``up_to``.
+    - ``what``: a description of what was compared, for messages.
+    - ``stands``: the value of each member.
     """
 
     what: str
@@ -324,24 +352,26 @@ class Comparison:
 
     @property
     def of_records(self) -> bool:
-        """Whether it compares records, not revisions."""
+        """Whether this is a comparison of records rather than revisions."""
         return self.kind == "records"
 
     @property
     def records_up_to(self) -> int:
-        """The revision up to which records are compared; 0 where none are."""
+        """The revision up to which records were compared, or 0 if this is not a comparison of records."""
         return self.up_to if self.of_records else 0
 
     @property
     def agreed(self) -> bool:
-        """Whether all have the same."""
-        return len({stand.value for stand in self.stands}) == 1
+        """Whether all compared members have the same value."""
+        return len({result.value for result in self.stands}) == 1
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Fork:
-    """Two histories under one cluster id: from entry ``index`` on the members of each group hold other bytes than those of
-    the others, under the same index and term. ``index`` is the first such entry that is known."""
+    """A point at which WALs with the same cluster ID have different contents for the same index and term.
+
+    ``index`` is the first entry known to differ. Each item of ``groups`` names members that agree with each other.
+    """
 
     index: int
     term: int
@@ -350,10 +380,10 @@ class Fork:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class WalSlice:
-    """Entries ``first`` to ``last`` (both included) as they lie in one member's log.
+    """The entries from ``first`` to ``last``, inclusive, that a merged WAL takes from one member.
 
-    ``why`` says what proves that the log which is followed held the same ones; ``proven`` is false when nothing does.
-    ``wal_dir`` is where they are read from where that is not the member's WAL dir.
+    - ``why``: the evidence that the most up-to-date WAL had the same entries. ``proven`` is false if there is none.
+    - ``wal_dir``: the path to read the entries from, if it is not the member's WAL directory.
     """
 
     member: str
@@ -366,11 +396,12 @@ class WalSlice:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class MergedLog:
-    """One log out of those of several members, and what it comes to on top of a db.
+    """A WAL merged from several members, and the result of replaying it.
 
-    It follows the log of ``follows``, the highest by (last term, last index). ``base`` is the member whose db it is
-    replayed onto, empty when it reaches back to the first entry and needs none. ``pieces`` follow each other without a
-    gap, from ``tail.from_index`` + 1 to ``tail.to_index``.
+    - ``follows``: the member with the most up-to-date WAL, which the merge reconstructs.
+    - ``base``: the member whose db it is replayed onto, or empty if it starts at entry 1 and needs no db.
+    - ``pieces``: contiguous slices from ``tail.from_index + 1`` to ``tail.to_index``.
+    - ``tail``: the result of the replay.
     """
 
     follows: str
@@ -381,7 +412,7 @@ class MergedLog:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ProcessEvidence:
-    """Whether something runs on a member's files. ``pids`` is empty when nothing does."""
+    """The processes that have a member's files open. ``pids`` is empty if there are none."""
 
     pids: tuple[int, ...]
     commands: tuple[str, ...]
@@ -390,20 +421,24 @@ class ProcessEvidence:
 
     @property
     def running(self) -> bool:
-        """Something holds the files."""
+        """Whether any process has the member's files open."""
         return bool(self.pids)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class DiskLayout:
-    """Where a member's files lie, links resolved, and where a run keeps what it takes out of their folders.
+    """A member's directories, with symlinks resolved, and the work directories where a run sets files aside.
 
-    etcd's files lie in two folders: ``snap_dir`` (the db, too) and ``wal_dir``. The work folders are on the same file systems as
-    the data dir and these two, so that everything can be set aside by rename. ``wal_apart``: the WAL dir does not lie beside
-    ``snap_dir``, and what was in it is kept apart, too; ``wal_inside``: below the data dir all the same. ``obstacle`` says why
-    nothing can be moved there, ``remedy`` what to do; both are empty where there is none. ``read_only``: nothing can be written
-    there at all, by etcd neither. ``wal_fixed``: the WAL dir is a link or a mount. Sizes are in bytes. Places of runs that a
-    version before has begun have no ``snap_dir``.
+    - ``snap_dir``: the directory of the db and the .snap files. It is empty in runs started by an earlier version.
+    - ``work``, ``snap_work``, ``wal_work``: the work directories for ``data_dir``, ``snap_dir`` and ``wal_dir``. Each
+      is on the same file system as its counterpart, so that files can be set aside by renaming.
+    - ``wal_apart``: whether the WAL directory is somewhere other than next to ``snap_dir``. It is then set aside
+      separately.
+    - ``wal_inside``: whether such a separate WAL directory is still under the data dir.
+    - ``wal_fixed``: whether the WAL directory is a symlink or a mount point.
+    - ``used``, ``free``, ``wal_free``: disk space in bytes.
+    - ``obstacle``, ``remedy``: why the files cannot be moved and how to fix that, or empty if they can be moved.
+    - ``read_only``: whether the location is read-only, even for etcd.
     """
 
     data_dir: str
@@ -425,10 +460,16 @@ class DiskLayout:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class LiveEvidence:
-    """What a running member answered; ``leader`` is not 0 where it has one, and ``cluster_id`` and ``raft_term`` are where it
-    tells them nobody without a password. ``members`` are those that it knows of, learners included. ``hash`` is that of its
-    records up to a revision that it was asked for, with both and the compact revision in it; empty when it was not asked.
-    ``next_at``: the endpoint that its configuration file names now, where it answers at the one that it was started with."""
+    """The status reported by a running member.
+
+    - ``leader``: nonzero if the member has a leader.
+    - ``cluster_id``, ``raft_term``: 0 if the member withholds them from unauthenticated clients.
+    - ``members``: its member list, including learners.
+    - ``hash``: the hash of its records up to a requested revision, together with that revision and the compact
+      revision. It is empty if no hash was requested.
+    - ``next_at``: the endpoint now in its configuration file, if the member still responds at the one it was started
+      with.
+    """
 
     member_id: int
     cluster_id: int
@@ -444,14 +485,14 @@ class LiveEvidence:
     hash: str = ""
     next_at: str = ""
     denied: str = ""
-    """Why authentication denied the request for its status or its hash."""
+    """The authentication error, if the member denied the status or hash request."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Certificate:
-    """A certificate file: valid from ``not_before`` to ``not_after`` (seconds since 1970) for ``names``.
+    """A TLS certificate file, valid for ``names`` from ``not_before`` to ``not_after`` (seconds since the Unix epoch).
 
-    ``fault`` says why it could not be read.
+    ``fault`` is the error message if the file could not be read.
     """
 
     path: str
@@ -464,11 +505,17 @@ class Certificate:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class MemberEvidence:
-    """What one member's disk, process and host say, or why they cannot say it. ``hindrance`` is what keeps it from running,
-    other than its own files; ``absent``: no etcd is installed on its host. ``disk`` are its files as (machine, device,
-    inode): two members that share one are one disk. ``unresolved`` are names of hosts in its configuration for which its own
-    host finds no address, ``still_at`` peer URLs that only the cluster knows it at, and that lead to its host all the same.
-    ``power_off`` is the certificate on its host, ``power_off_here`` the one on the operator's machine."""
+    """The evidence from one member's disk, process and host.
+
+    The properties return a field's value, or None in place of :class:`Unknown`.
+
+    - ``hindrance``: what prevents the member from running, other than its own files.
+    - ``absent``: true if etcd is not installed on the host.
+    - ``disk``: the machine, device and inode of each of its files. Members that share a file count as one disk.
+    - ``unresolved``: the host names in its configuration that do not resolve on its host.
+    - ``still_at``: peer URLs that are registered in the cluster and not configured, but still lead to its host.
+    - ``power_off``, ``power_off_here``: the shutdown record on its host, and the one on the operator's machine.
+    """
 
     name: str
     host: str
@@ -482,7 +529,7 @@ class MemberEvidence:
     db: DbEvidence | Unknown
     log: LogEvidence | Unknown
     tail: ReplayResult | Unknown
-    tools: Binaries | Unknown = Unknown(code="skipped", unknown="not looked for")
+    tools: Binaries | Unknown = Unknown(code="skipped", unknown="not checked in this survey")
     reachable: bool = True
     certificates: tuple[Certificate, ...] = ()
     clock: float = 0.0
@@ -491,7 +538,7 @@ class MemberEvidence:
     disk: tuple[str, ...] = ()
     unresolved: tuple[str, ...] = ()
     still_at: tuple[str, ...] = ()
-    around: Leftovers | Unknown = Unknown(code="skipped", unknown="not looked for")
+    around: Leftovers | Unknown = Unknown(code="skipped", unknown="not checked in this survey")
     power_off: PowerOff | Unknown = Unknown(code="absent", unknown="")
     power_off_here: PowerOff | Unknown = Unknown(code="absent", unknown="")
 
@@ -554,8 +601,11 @@ class MemberEvidence:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Service:
-    """A unit of Kubernetes on a host. ``wanted``: it ran, or was to run at boot, before anybody fenced it. ``fences`` are the
-    runs that keep it from starting, ``fenced_by`` the first of them."""
+    """A systemd unit of a Kubernetes component on a host.
+
+    - ``wanted``: whether it was running or enabled at boot before it was fenced.
+    - ``fences``: the runs that prevent it from starting. ``fenced_by`` is the first of them.
+    """
 
     unit: str
     active: str
@@ -566,13 +616,14 @@ class Service:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class HostEvidence:
-    """One host: why it cannot be reached (empty when it can), how far its clock is off, and what runs there.
+    """The reachability, clock and Kubernetes components of one host.
 
-    ``fault`` says why it could not be told what runs there, although the host answers.
-    ``python``: our code can be run there; ``why_bare`` says why not with the Python that it has. ``pods`` are the control
-    plane's static pods, in the order in which they are stopped.
-
-    ``clock_ahead`` is in seconds against the operator's machine, as exact as the connection is quick.
+    - ``unreachable``: why the host cannot be reached, or empty if it can.
+    - ``fault``: why its services could not be listed although it responds.
+    - ``clock_ahead``: the seconds by which its clock is ahead of the operator's machine, accurate to the connection's
+      latency.
+    - ``python``: whether requorum's code can run on it. ``why_bare`` explains why an installed Python is unusable.
+    - ``pods``: the control plane's static pods, in the order in which they are stopped.
     """
 
     name: str
@@ -589,7 +640,7 @@ class HostEvidence:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class OffHost:
-    """A host that was not surveyed because the operator declared it powered off, as the inventory describes it."""
+    """The inventory entry of a host that was not surveyed because the operator declared it powered off."""
 
     name: str
     address: str
@@ -598,8 +649,11 @@ class OffHost:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SnapshotEvidence:
-    """A snapshot file or backup that was given, or ``found`` around a member. ``host`` is where it lies, empty for the
-    operator's machine."""
+    """A snapshot or backup file.
+
+    - ``host``: the host that has the file, or empty for the operator's machine.
+    - ``found``: true if the survey discovered it near a data dir, false if the operator supplied it.
+    """
 
     path: str
     host: str
@@ -619,17 +673,21 @@ class SnapshotEvidence:
 
     @property
     def name(self) -> str:
-        """What it is called as a source, and among those that are compared."""
-        where = f"{self.host}:" if self.found and self.host else ""
-        return f"snapshot {where}{self.path}"
+        """The snapshot's source ID, which is also its name in comparisons."""
+        prefix = f"{self.host}:" if self.found and self.host else ""
+        return f"snapshot {prefix}{self.path}"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Survey:
-    """The evidence of every member and of every snapshot. ``verified``: every file was read in full. ``logs_compared``: what
-    the logs' entries hold was compared, and ``forks`` is all that was found. ``seen_revision`` is known to have been served.
-    ``untied`` holds disks that no log ties to the others against what those serve, or the db that goes furthest; each
-    comparison names that disk first, and may be of the kind ``not-compared``."""
+    """The evidence from all members, hosts and snapshots of a cluster.
+
+    - ``verified``: whether every file was read in full.
+    - ``logs_compared``: whether the contents of the WALs were compared. If so, ``forks`` lists every difference found.
+    - ``seen_revision``: a revision that the cluster is known to have served.
+    - ``untied``: comparisons for the members whose WAL shares no entry with the others. Each is against the live
+      cluster or the most advanced db, lists that member first, and may have the kind ``not-compared``.
+    """
 
     schema: Literal["requorum/Survey/v1"] = "requorum/Survey/v1"
     cluster: str

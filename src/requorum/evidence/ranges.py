@@ -1,4 +1,4 @@
-"""Sets of log indexes as runs: clusters are at hundreds of millions of entries, so none is ever held one by one."""
+"""Set operations on WAL indexes. Sets are stored as ranges, because a cluster can have hundreds of millions of entries."""
 
 from collections.abc import Iterable
 
@@ -8,42 +8,44 @@ IndexSet = tuple[IndexRange, ...]
 
 
 def union(*sets: Iterable[IndexRange]) -> IndexSet:
-    """Every index that is in any of the sets."""
-    out: list[IndexRange] = []
-    for run in sorted((run for runs in sets for run in runs if run.first <= run.last), key=lambda run: run.first):
-        if out and run.first <= out[-1].last + 1:
-            out[-1] = IndexRange(first=out[-1].first, last=max(out[-1].last, run.last))
+    """Return the union of ``sets`` as sorted, non-overlapping ranges."""
+    merged: list[IndexRange] = []
+    for span in sorted(
+        (span for ranges in sets for span in ranges if span.first <= span.last), key=lambda span: span.first
+    ):
+        if merged and span.first <= merged[-1].last + 1:
+            merged[-1] = IndexRange(first=merged[-1].first, last=max(merged[-1].last, span.last))
         else:
-            out.append(run)
-    return tuple(out)
+            merged.append(span)
+    return tuple(merged)
 
 
 def minus(runs: Iterable[IndexRange], other: Iterable[IndexRange]) -> IndexSet:
-    """Every index of the first set that is not in the second."""
-    left = list(union(runs))
-    for gone in union(other):
-        cut: list[IndexRange] = []
-        for run in left:
-            if gone.last < run.first or gone.first > run.last:
-                cut.append(run)
+    """Return the indexes in ``ranges`` that are not in ``other``."""
+    remaining = list(union(runs))
+    for removed in union(other):
+        kept: list[IndexRange] = []
+        for span in remaining:
+            if removed.last < span.first or removed.first > span.last:
+                kept.append(span)
                 continue
-            if run.first < gone.first:
-                cut.append(IndexRange(first=run.first, last=gone.first - 1))
-            if run.last > gone.last:
-                cut.append(IndexRange(first=gone.last + 1, last=run.last))
-        left = cut
-    return tuple(left)
+            if span.first < removed.first:
+                kept.append(IndexRange(first=span.first, last=removed.first - 1))
+            if span.last > removed.last:
+                kept.append(IndexRange(first=removed.last + 1, last=span.last))
+        remaining = kept
+    return tuple(remaining)
 
 
 def within(runs: Iterable[IndexRange], first: int, last: int) -> IndexSet:
-    """The indexes of a set from ``first`` to ``last``."""
+    """Return the indexes in ``ranges`` from ``first`` to ``last``, inclusive."""
     return tuple(
-        IndexRange(first=max(run.first, first), last=min(run.last, last))
-        for run in runs
-        if run.last >= first and run.first <= last
+        IndexRange(first=max(span.first, first), last=min(span.last, last))
+        for span in runs
+        if span.last >= first and span.first <= last
     )
 
 
 def count(runs: Iterable[IndexRange]) -> int:
-    """How many indexes there are."""
-    return sum(run.count for run in runs)
+    """Return the total number of indexes in ``ranges``."""
+    return sum(span.count for span in runs)

@@ -1,7 +1,8 @@
-"""Turn a span of revisions into a number of writes. A revision bump skips revisions without writing anything. Pure.
+"""Convert a range of revisions to a number of writes, allowing for revision bumps, which skip revisions.
 
-Only the record of the run that made a bump tells which revisions it skipped. The mark in the db does not: compaction may have
-removed the deletes just before it. So after a cleanup, or a restore by hand, a span is only an upper bound.
+Only the record of the run that made a bump shows which revisions it skipped. The marker in the db is not enough,
+because compaction may have removed the deletes just before it. After a cleanup or a manual restore, the size of a range
+is therefore only an upper bound.
 """
 
 from collections.abc import Iterator, Sequence
@@ -10,31 +11,33 @@ from requorum.evidence.leftovers import FoundRun
 from requorum.evidence.model import DbEvidence, LogEvidence, MemberEvidence
 
 LEAST_BUMP = 1_000_000
-"""The smallest bump that requorum makes."""
+"""The smallest revision bump that requorum applies."""
 
 
 def of_cluster(members: Sequence[MemberEvidence], cluster_id: int) -> tuple[FoundRun, ...]:
-    """Return the members' records of the rebuild that made a cluster."""
+    """Return the members' records of the rebuild that created cluster ``cluster_id``."""
     return tuple(
         run for member in members for run in _runs(member) if cluster_id and run.rebuilt_cluster_id == cluster_id
     )
 
 
 def of_member(member: MemberEvidence) -> tuple[FoundRun, ...]:
-    """Return a member's records of the rebuild that made its data.
+    """Return the member's records of the rebuild that produced its data.
 
-    A run that stopped before its proof has recorded no cluster id. Its db is recognized by ending with the bump's mark.
+    A run that stopped before verification has not recorded a cluster ID. It matches if the db ends with that run's bump
+    marker.
     """
-    db, log = member.db, member.log
-    mark = db.last_revision if isinstance(db, DbEvidence) and db.bumped else 0
-    proven = of_cluster([member], log.cluster_id if isinstance(log, LogEvidence) else 0)
-    return proven or tuple(run for run in _runs(member) if mark and run.bumped_to == mark)
+    db, wal = member.db, member.log
+    marker = db.last_revision if isinstance(db, DbEvidence) and db.bumped else 0
+    verified = of_cluster([member], wal.cluster_id if isinstance(wal, LogEvidence) else 0)
+    return verified or tuple(run for run in _runs(member) if marker and run.bumped_to == marker)
 
 
 def writes_between(low: int, high: int, records: Sequence[FoundRun]) -> int:
-    """Return an upper bound of the writes after revision ``low`` up to ``high``, given the ``records`` of one rebuild.
+    """Return an upper bound on the writes after revision ``low`` up to ``high``, given the ``records`` of one rebuild.
 
-    A span across a bump counts as at least one write: the bump compacts the history, so its two sides cannot be compared.
+    A range that crosses a bump counts as at least one write. The bump compacts the history, so the data before and
+    after it cannot be compared.
     """
     if high <= low:
         return 0
@@ -45,12 +48,12 @@ def writes_between(low: int, high: int, records: Sequence[FoundRun]) -> int:
 
 
 def may_include_bump(count: int) -> bool:
-    """Return whether a bound is so large that it may consist of a bump that no record explains."""
+    """Return whether a write count is large enough to include an unrecorded revision bump."""
     return count >= LEAST_BUMP
 
 
 def at_most(count: int) -> str:
-    """Return an upper bound of writes in words."""
+    """Format an upper bound on a number of writes, such as "at most 3 writes"."""
     if may_include_bump(count):
         return f"an unknown number of writes (at most {count} revisions, which may include a revision bump)"
     return f"at most {count} write{'s' * (count != 1)}"

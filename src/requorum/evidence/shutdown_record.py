@@ -1,4 +1,4 @@
-"""The power-off certificate: what an orderly shutdown saw last. Frozen, serialisable."""
+"""Data types for the shutdown record, which stores the state of a cluster after an orderly shutdown."""
 
 from __future__ import annotations
 
@@ -8,9 +8,14 @@ from typing import Literal
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Disk:
-    """One member's files after its etcd had stopped. Its log ends at ``term`` and ``index``, and knows ``commit`` to be
-    committed; ``db_hash`` is that of ``etcdutl snapshot status``, empty where the db was not read in full.
-    ``clock`` is its host's, in seconds since 1970. ``damaged``: it was so then."""
+    """The state of one member's files after its etcd stopped.
+
+    - ``term``, ``index``: the last WAL entry.
+    - ``commit``: the WAL's commit index.
+    - ``db_hash``: the hash as reported by ``etcdutl snapshot status``, or empty if the db was not read in full.
+    - ``clock``: the host's time, in seconds since the Unix epoch.
+    - ``damaged``: whether the files were already damaged at shutdown.
+    """
 
     member: str
     member_id: int
@@ -27,12 +32,16 @@ class Disk:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class PowerOff:
-    """Where the cluster stood when it was stopped, ``by`` whom (``user@machine``) and ``at`` what time (UTC).
+    """The state of a cluster when it was shut down.
 
-    ``serial`` counts these hosts' certificates: clocks lie after an outage. ``hash`` is what every member answered for
-    ``hash_revision``, with its history ``compacted`` so far; empty where they were not compared. ``stopped`` are units and
-    programs, as ``HOST: NAME``. Without ``doubts``, all logs end at one entry and all dbs are sound. ``closed_by``
-    is the run that has brought the cluster back since; until then the disks are held against it.
+    - ``serial``: a sequence number that orders the records, because clocks are unreliable after an outage.
+    - ``at``, ``by``: the time of the shutdown (UTC) and the operator (``user@machine``).
+    - ``hash``: the hash that all members reported for ``hash_revision`` with compact revision ``compacted``, or empty
+      if they were not compared.
+    - ``stopped``: the units and processes that were stopped, each as ``HOST: NAME``.
+    - ``doubts``: the problems found. If there are none, all WALs end at the same entry and all dbs are sound.
+    - ``closed_by``: the run that has since restarted the cluster. Until it is set, the disks are checked against this
+      record.
     """
 
     schema: Literal["requorum/PowerOff/v1"] = "requorum/PowerOff/v1"
@@ -58,5 +67,5 @@ class PowerOff:
     closed_by: str = ""
 
     def disk(self, member: str) -> Disk | None:
-        """A member's, by its name."""
+        """Return the recorded disk state of the named member, or None."""
         return next((disk for disk in self.disks if disk.member == member), None)

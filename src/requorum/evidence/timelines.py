@@ -1,9 +1,10 @@
-"""Which logs tell one history, and where others leave it. Pure.
+"""Group WALs into timelines and find their fork points.
 
-Two logs of one raft group that hold an entry of the same index and term are the same up to it. What follows may differ in
-one way only: entries that a deposed leader could not get committed, of a lower term, behind all that is known to be
-committed there. Anything else is two histories under one name: a member that was started with ``--force-new-cluster``, a
-cluster that was bootstrapped again, a quorum of disks that had forgotten what they acknowledged.
+Two logs of one raft group that have an entry with the same index and term are identical up to that entry. After it,
+they can differ only by a deposed leader's uncommitted entries from an earlier term.
+
+Any other difference means two timelines under one cluster ID. The causes are a start with ``--force-new-cluster``, a
+re-bootstrapped cluster, or a quorum of disks that lost acknowledged entries.
 """
 
 from collections.abc import Sequence
@@ -13,46 +14,54 @@ from requorum.evidence.ranges import count, union, within
 
 
 def known_commit(member: MemberEvidence) -> int:
-    """The last entry that a member's disk proves to be committed, by a checksum or by what its db holds of the log."""
-    log, db = member.log, member.db
-    if not isinstance(log, LogEvidence):
+    """Return the last index that the member's disk proves to be committed.
+
+    The evidence is the WAL's checksummed commit index, or db records that match the WAL's entries.
+    """
+    wal, db = member.log, member.db
+    if not isinstance(wal, LogEvidence):
         return 0
-    commit = min(log.commit, max([log.last_index, *(run.last for run in log.unreadable)]))
+    commit = min(wal.commit, max([wal.last_index, *(entries.last for entries in wal.unreadable)]))
     if isinstance(db, DbEvidence) and db.sound and db.alignment:
         if db.alignment.kind in ("records", "start"):
-            commit = max(commit, min(db.consistent_index, log.last_index), db.alignment.index)
+            commit = max(commit, min(db.consistent_index, wal.last_index), db.alignment.index)
         elif db.alignment.kind == "beyond":
-            commit = max(commit, log.last_index + db.alignment.extra)
+            commit = max(commit, wal.last_index + db.alignment.extra)
         elif db.alignment.kind in ("moved", "unclear"):
             commit = max(commit, db.alignment.index)
     return commit
 
 
 def restored_with(member: MemberEvidence, boot: int = 0) -> int:
-    """The revision of the snapshot that a disk was restored from, or a lower one: what its log may have written since is taken
-    off. 0 where it was not restored, or nothing tells. Without a log the db does: an entry makes one revision at most, and those
-    of the founders, with which every log begins (``boot``: how many), make none."""
-    log, db = member.log, member.db
-    if isinstance(db, DbEvidence) and db.sound and not isinstance(log, LogEvidence) and db.consistent_index:
-        since = max(db.consistent_index - boot, db.applied_index - boot, 0)  # its index may be wrong
-        held = db.last_revision - db.bumped
-        return max(held - since, 1) if held > since + 1 else 0
-    if not isinstance(log, LogEvidence) or not isinstance(db, DbEvidence) or not log.restored_at:
+    """Return a lower bound on the revision of the snapshot that the member was restored from.
+
+    Return 0 if nothing shows a restore. The bound is the db's revision minus the writes that the WAL may have added
+    since. Without a WAL, each applied entry counts as one write, except for the first ``bootstrap_entries``, which add
+    no revision.
+    """
+    wal, db = member.log, member.db
+    if isinstance(db, DbEvidence) and db.sound and not isinstance(wal, LogEvidence) and db.consistent_index:
+        max_writes = max(db.consistent_index - boot, db.applied_index - boot, 0)  # the consistent index may be wrong
+        revision = db.last_revision - db.bumped
+        return max(revision - max_writes, 1) if revision > max_writes + 1 else 0
+    if not isinstance(wal, LogEvidence) or not isinstance(db, DbEvidence) or not wal.restored_at:
         return 0
-    first, last = log.restored_at + 1, db.applied_index
-    untold = max(min(last, log.classified_above) - first + 1, 0)
-    written = untold + count(within(log.possible_writes, first + untold, last))
+    first, last = wal.restored_at + 1, db.applied_index
+    unclassified = max(min(last, wal.classified_above) - first + 1, 0)
+    written = unclassified + count(within(wal.possible_writes, first + unclassified, last))
     return max(db.last_revision - db.bumped - written, db.restored_revision)
 
 
 def restored_at(members: Sequence[MemberEvidence]) -> int:
-    """The revision of the snapshot that a cluster began with, by its members; 0 where it began empty, or none of them tells."""
+    """Return a lower bound on the revision that the cluster was restored at, or 0 if no member shows a restore."""
     return max((restored_with(member, founded(members)) for member in members), default=0)
 
 
 def highest_revision(member: MemberEvidence) -> int:
-    """The revision that a member's disk may come to at most: each entry behind its db that may be a write, or that nobody can
-    read, counts as one."""
+    """Return an upper bound on the revision that the member's db and WAL can reach.
+
+    Each entry that was not applied or replayed counts as one revision if it may be a write or is unreadable.
+    """
     index, revision = 0, 1
     if member.readable_db and member.readable_db.sound:
         index, revision = member.readable_db.applied_index, member.readable_db.revision
@@ -60,40 +69,47 @@ def highest_revision(member: MemberEvidence) -> int:
             index, revision = member.replay.to_index, max(revision, member.replay.revision)
     if member.wal is None:
         return revision
-    log = member.wal
-    end = max([log.last_index, *(run.last for run in log.unreadable)])
-    untold = [IndexRange(first=index + 1, last=min(end, log.classified_above))] if index < log.classified_above else []
-    held = union(within(log.possible_writes, index + 1, end), within(log.unreadable, index + 1, end), untold)
-    return revision + count(held)
+    wal = member.wal
+    end = max([wal.last_index, *(entries.last for entries in wal.unreadable)])
+    unclassified = (
+        [IndexRange(first=index + 1, last=min(end, wal.classified_above))] if index < wal.classified_above else []
+    )
+    possible_writes = union(
+        within(wal.possible_writes, index + 1, end), within(wal.unreadable, index + 1, end), unclassified
+    )
+    return revision + count(possible_writes)
 
 
 def founded(members: Sequence[MemberEvidence]) -> int:
-    """How many entries name the founders, as far as a log that is left tells."""
+    """Return the number of bootstrap entries, one per initial member, or 0 if no WAL has them."""
     return max((len(member.wal.founders) for member in members if member.wal), default=0)
 
 
 def of_one_log(member: MemberEvidence, other: MemberEvidence, forks: Sequence[Fork]) -> bool:
-    """Whether two members' logs share an entry, by index and term, before any that is known to differ: then they share all before
-    it."""
+    """Return whether two members' WALs have an entry with the same index and term before any known fork point.
+
+    If so, they also share all earlier entries.
+    """
     if member.wal is None or other.wal is None:
         return False
-    same = (fork_of(member, other, forks) or 1 << 62) - 1
+    before_fork = (fork_of(member, other, forks) or 1 << 62) - 1
     return member.wal.cluster_id == other.wal.cluster_id and any(
-        mine.term == its.term and max(mine.first, its.first) <= min(mine.last, its.last, same)
-        for mine in member.wal.runs
-        for its in other.wal.runs
+        own_entries.term == other_entries.term
+        and max(own_entries.first, other_entries.first) <= min(own_entries.last, other_entries.last, before_fork)
+        for own_entries in member.wal.runs
+        for other_entries in other.wal.runs
     )
 
 
 def fork_of(member: MemberEvidence, other: MemberEvidence, forks: Sequence[Fork]) -> int:
-    """The first entry at which two members' logs are known to differ, by its term or by what it holds; 0 for none."""
+    """Return the first index at which two members' WALs are known to differ in term or contents, or 0."""
     if member.wal is None or other.wal is None:
         return 0
     indexes = [_terms_differ(_terms_of(member, member.wal), _terms_of(other, other.wal))]
     for fork in forks:
-        mine = [number for number, group in enumerate(fork.groups) if member.name in group]
-        theirs = [number for number, group in enumerate(fork.groups) if other.name in group]
-        if mine and theirs and mine != theirs:
+        own_groups = [position for position, group in enumerate(fork.groups) if member.name in group]
+        other_groups = [position for position, group in enumerate(fork.groups) if other.name in group]
+        if own_groups and other_groups and own_groups != other_groups:
             indexes.append(fork.index)
     return min((index for index in indexes if index), default=0)
 
@@ -101,95 +117,111 @@ def fork_of(member: MemberEvidence, other: MemberEvidence, forks: Sequence[Fork]
 def applied_alike(
     member: MemberEvidence, db: DbEvidence, other: MemberEvidence, log: LogEvidence, only: bool, forks: Sequence[Fork]
 ) -> int:
-    """Up to which entry ``other``'s log surely holds what a member has applied to its db: what is known to be committed there,
-    and what both hold under one term. 0 for another cluster's log, or another history's. Where the member's own log is gone,
-    its db tells by its term, if the logs are of one cluster ``only``."""
+    """Return the index up to which the WAL of ``other`` is certain to have the entries that ``member`` applied.
+
+    This covers the entries that ``other`` knows to be committed, and those that both WALs have in the same term. Return
+    0 for a WAL of another cluster or timeline. If ``member`` has no WAL, the term of its db is used instead, but only
+    if all WALs belong to one cluster (``single_cluster``).
+    """
     if member.wal:
         if member.wal.cluster_id != log.cluster_id or fork_of(other, member, forks):
             return 0
-        both = [
-            min(mine.last, theirs.last)
-            for mine in member.wal.runs
-            for theirs in log.runs
-            if mine.term == theirs.term and max(mine.first, theirs.first) <= min(mine.last, theirs.last)
+        shared_ends = [
+            min(own_entries.last, other_entries.last)
+            for own_entries in member.wal.runs
+            for other_entries in log.runs
+            if own_entries.term == other_entries.term
+            and max(own_entries.first, other_entries.first) <= min(own_entries.last, other_entries.last)
         ]
-        return max([known_commit(other), *both])
+        return max([known_commit(other), *shared_ends])
     if not only:
         return 0
-    term = next((run.term for run in log.runs if run.first <= db.consistent_index <= run.last), 0)
+    term = next((entries.term for entries in log.runs if entries.first <= db.consistent_index <= entries.last), 0)
     return max(known_commit(other), db.consistent_index if term and term == db.term else 0)
 
 
-def _terms_of(member: MemberEvidence, log: LogEvidence) -> tuple[TermRange, ...]:
-    """The terms of a log's entries, and of one that cannot be read there any more where the db is at it, and its records are tied
-    to the rest."""
+def _terms_of(member: MemberEvidence, wal: LogEvidence) -> tuple[TermRange, ...]:
+    """Return the term ranges of ``wal``, including the db's last applied entry if the WAL has lost it.
+
+    That entry is added only if the db's records match the rest of the WAL.
+    """
     db = member.db
     if not isinstance(db, DbEvidence) or not db.sound or not db.term or db.alignment is None:
-        return log.runs
+        return wal.runs
     index = db.applied_index
-    read = any(run.first <= index <= run.last for run in log.runs)
+    in_wal = any(entries.first <= index <= entries.last for entries in wal.runs)
     if (
         db.alignment.kind not in ("records", "beyond")
-        or read
-        or index <= max((run.last for run in log.runs if run.term > db.term), default=0)
+        or in_wal
+        or index <= max((entries.last for entries in wal.runs if entries.term > db.term), default=0)
     ):
-        return log.runs
-    return tuple(sorted((*log.runs, TermRange(first=index, last=index, term=db.term)), key=lambda run: run.first))
+        return wal.runs
+    return tuple(
+        sorted((*wal.runs, TermRange(first=index, last=index, term=db.term)), key=lambda entries: entries.first)
+    )
 
 
-def _terms_differ(runs: Sequence[TermRange], other: Sequence[TermRange]) -> int:
-    """The first index at which two logs have different terms, whether both entries can be read or not: terms never fall along a
-    log, so one that goes on in a lower term than another's entry had no entry of that term there. 0 for none."""
+def _terms_differ(term_ranges: Sequence[TermRange], other: Sequence[TermRange]) -> int:
+    """Return the first index at which two WALs must have different terms, or 0.
+
+    The entry need not be readable in both. Terms never decrease, so a WAL with a lower term at a later index cannot
+    have had it.
+    """
     indexes = []
-    for mine in runs:
-        for theirs in other:
-            first = max(mine.first, theirs.first)
-            if first <= min(mine.last, theirs.last) and mine.term != theirs.term:
+    for own_entries in term_ranges:
+        for other_entries in other:
+            first = max(own_entries.first, other_entries.first)
+            if first <= min(own_entries.last, other_entries.last) and own_entries.term != other_entries.term:
                 indexes.append(first)
-            elif mine.term < theirs.term and mine.first > theirs.first:
-                indexes.append(theirs.first)
-            elif mine.term > theirs.term and mine.first < theirs.first:
-                indexes.append(mine.first)
+            elif own_entries.term < other_entries.term and own_entries.first > other_entries.first:
+                indexes.append(other_entries.first)
+            elif own_entries.term > other_entries.term and own_entries.first < other_entries.first:
+                indexes.append(own_entries.first)
     return min(indexes, default=0)
 
 
 def rewritten(member: MemberEvidence, other: MemberEvidence, forks: Sequence[Fork]) -> bool:
-    """Whether two logs differ as no two logs of one raft group may: both have entries of one term at or after their fork.
+    """Return whether both WALs have entries of the same term at or after their fork point, which raft does not allow.
 
-    A term has one leader, and two logs with entries of that term both match the leader's log up to those entries. Two leaders
-    can share a term only if a member voted twice, after its disk was wiped or rolled back.
+    A term has one leader, and two logs with entries of that term both match the leader's log up to those entries. Two
+    leaders can share a term only if a member voted twice, after its disk was wiped or rolled back.
     """
     fork = fork_of(member, other, forks)
     if not fork:
         return False
     assert member.wal
     assert other.wal
-    mine, theirs = ({run.term for run in log.runs if run.last >= fork} for log in (member.wal, other.wal))
-    return bool(mine & theirs)
+    own_terms, other_terms = (
+        {entries.term for entries in wal.runs if entries.last >= fork} for wal in (member.wal, other.wal)
+    )
+    return bool(own_terms & other_terms)
 
 
 def superseded(member: MemberEvidence, by: MemberEvidence, forks: Sequence[Fork]) -> bool:
-    """Whether what a log holds behind the fork is a deposed leader's: the other log is the higher one, and nothing of it is
-    known to be committed. Where they part, its term may be the later one all the same: a leader of a term between the two
-    may have got nothing to anybody."""
+    """Return whether the member's entries from the fork point on are just the uncommitted tail of a deposed leader.
+
+    The WAL of ``by`` must be more up to date, and none of those entries may be known to be committed. The member can
+    still have the higher term at the fork point, because the leader of an intermediate term may have replicated
+    nothing.
+    """
     fork = fork_of(member, by, forks)
     return bool(fork) and _last(member) < _last(by) and not rewritten(member, by, forks) and known_commit(member) < fork
 
 
 def agrees(member: MemberEvidence, head: MemberEvidence, forks: Sequence[Fork]) -> bool:
-    """Whether a log is of the history that ``head`` ends: the same as far as both go, or left behind by right."""
+    """Return whether the member is on the timeline of ``head``: its WAL matches, apart from any superseded tail."""
     return member is head or not fork_of(member, head, forks) or superseded(member, head, forks)
 
 
 def heads(members: Sequence[MemberEvidence], forks: Sequence[Fork]) -> tuple[MemberEvidence, ...]:
-    """The ends of all histories that the members' logs tell, the highest log first: one, unless they contradict each other."""
-    logs = [member for member in members if member.wal]
-    logs.sort(key=lambda member: (_last(member), known_commit(member)), reverse=True)
-    found: list[MemberEvidence] = []
-    for member in logs:
-        if not any(agrees(member, head, forks) for head in found):
-            found.append(member)
-    return tuple(found)
+    """Return the member with the most up-to-date WAL of each timeline, most up to date first."""
+    with_wals = [member for member in members if member.wal]
+    with_wals.sort(key=lambda member: (_last(member), known_commit(member)), reverse=True)
+    head_members: list[MemberEvidence] = []
+    for member in with_wals:
+        if not any(agrees(member, head, forks) for head in head_members):
+            head_members.append(member)
+    return tuple(head_members)
 
 
 def _last(member: MemberEvidence) -> tuple[int, int]:
