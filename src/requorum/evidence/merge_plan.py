@@ -21,7 +21,6 @@ from requorum.evidence.model import (
     LogEvidence,
     MemberEvidence,
     TermRange,
-    WalAlignment,
     WalSlice,
 )
 from requorum.evidence.ranges import minus
@@ -99,10 +98,7 @@ def _best(followed: MemberEvidence, group: Sequence[MemberEvidence], bases: Sequ
     sound = [
         member
         for member in bases
-        if member.readable_db
-        and member.readable_db.sound
-        and _lies_on(member.readable_db, segments)
-        and _kind(member) not in _NO_BASE
+        if member.sound_db and _lies_on(member.sound_db, segments) and _kind(member) not in _NO_BASE
     ]
     unaltered = [member for member in sound if _kind(member) != "altered"]
     # A WAL that starts from a restore needs a base db. A WAL whose start is unreadable may need one too.
@@ -148,8 +144,8 @@ _NO_BASE = ("refuted", "unclear")
 
 
 def _kind(member: MemberEvidence) -> str:
-    alignment = member.readable_db.footing if member.readable_db else None
-    return alignment.kind if isinstance(alignment, WalAlignment) else ""
+    db = member.readable_db
+    return db.alignment.kind if db and db.alignment else ""
 
 
 def _term_at(segments: Iterable[_Stretch | TermRange], index: int) -> int:

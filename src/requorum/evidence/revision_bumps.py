@@ -8,7 +8,7 @@ is therefore only an upper bound.
 from collections.abc import Iterator, Sequence
 
 from requorum.evidence.leftovers import FoundRun
-from requorum.evidence.model import DbEvidence, LogEvidence, MemberEvidence
+from requorum.evidence.model import MemberEvidence
 
 LEAST_BUMP = 1_000_000
 """The smallest revision bump that requorum applies."""
@@ -27,9 +27,9 @@ def of_member(member: MemberEvidence) -> tuple[FoundRun, ...]:
     A run that stopped before verification has not recorded a cluster ID. It matches if the db ends with that run's bump
     marker.
     """
-    db, wal = member.db, member.log
-    marker = db.last_revision if isinstance(db, DbEvidence) and db.bumped else 0
-    verified = of_cluster([member], wal.cluster_id if isinstance(wal, LogEvidence) else 0)
+    db, wal = member.readable_db, member.wal
+    marker = db.last_revision if db and db.bumped else 0
+    verified = of_cluster([member], wal.cluster_id if wal else 0)
     return verified or tuple(run for run in _runs(member) if marker and run.bumped_to == marker)
 
 

@@ -18,11 +18,11 @@ def known_commit(member: MemberEvidence) -> int:
 
     The evidence is the WAL's checksummed commit index, or db records that match the WAL's entries.
     """
-    wal, db = member.log, member.db
-    if not isinstance(wal, LogEvidence):
+    wal, db = member.wal, member.sound_db
+    if wal is None:
         return 0
-    commit = min(wal.commit, max([wal.last_index, *(entries.last for entries in wal.unreadable)]))
-    if isinstance(db, DbEvidence) and db.sound and db.alignment:
+    commit = min(wal.commit, wal.end_index)
+    if db and db.alignment:
         if db.alignment.kind in ("records", "start"):
             commit = max(commit, min(db.consistent_index, wal.last_index), db.alignment.index)
         elif db.alignment.kind == "beyond":
@@ -39,12 +39,12 @@ def restored_with(member: MemberEvidence, boot: int = 0) -> int:
     since. Without a WAL, each applied entry counts as one write, except for the first ``bootstrap_entries``, which add
     no revision.
     """
-    wal, db = member.log, member.db
-    if isinstance(db, DbEvidence) and db.sound and not isinstance(wal, LogEvidence) and db.consistent_index:
+    wal, db = member.wal, member.readable_db
+    if wal is None and db and db.sound and db.consistent_index:
         max_writes = max(db.consistent_index - boot, db.applied_index - boot, 0)  # the consistent index may be wrong
         revision = db.last_revision - db.bumped
         return max(revision - max_writes, 1) if revision > max_writes + 1 else 0
-    if not isinstance(wal, LogEvidence) or not isinstance(db, DbEvidence) or not wal.restored_at:
+    if wal is None or db is None or not wal.restored_at:
         return 0
     first, last = wal.restored_at + 1, db.applied_index
     unclassified = max(min(last, wal.classified_above) - first + 1, 0)
@@ -63,21 +63,18 @@ def highest_revision(member: MemberEvidence) -> int:
     Each entry that was not applied or replayed counts as one revision if it may be a write or is unreadable.
     """
     index, revision = 0, 1
-    if member.readable_db and member.readable_db.sound:
-        index, revision = member.readable_db.applied_index, member.readable_db.revision
+    if db := member.sound_db:
+        index, revision = db.applied_index, db.revision
         if member.replay:
             index, revision = member.replay.to_index, max(revision, member.replay.revision)
-    if member.wal is None:
-        return revision
-    wal = member.wal
-    end = max([wal.last_index, *(entries.last for entries in wal.unreadable)])
-    unclassified = (
-        [IndexRange(first=index + 1, last=min(end, wal.classified_above))] if index < wal.classified_above else []
-    )
-    possible_writes = union(
-        within(wal.possible_writes, index + 1, end), within(wal.unreadable, index + 1, end), unclassified
-    )
-    return revision + count(possible_writes)
+    return revision + (max_writes_from(member.wal, index + 1) if member.wal else 0)
+
+
+def max_writes_from(wal: LogEvidence, first: int) -> int:
+    """Return the number of WAL entries from index ``first`` on that may be writes, including unreadable entries."""
+    end = wal.end_index
+    unclassified = IndexRange(first=first, last=min(end, wal.classified_above))
+    return count(union(within(wal.possible_writes, first, end), within(wal.unreadable, first, end), [unclassified]))
 
 
 def founded(members: Sequence[MemberEvidence]) -> int:
@@ -136,7 +133,7 @@ def applied_alike(
         return max([known_commit(other), *shared_ends])
     if not only:
         return 0
-    term = next((entries.term for entries in log.runs if entries.first <= db.consistent_index <= entries.last), 0)
+    term = log.term_at(db.consistent_index)
     return max(known_commit(other), db.consistent_index if term and term == db.term else 0)
 
 
@@ -145,8 +142,8 @@ def _terms_of(member: MemberEvidence, wal: LogEvidence) -> tuple[TermRange, ...]
 
     That entry is added only if the db's records match the rest of the WAL.
     """
-    db = member.db
-    if not isinstance(db, DbEvidence) or not db.sound or not db.term or db.alignment is None:
+    db = member.sound_db
+    if db is None or not db.term or db.alignment is None:
         return wal.runs
     index = db.applied_index
     in_wal = any(entries.first <= index <= entries.last for entries in wal.runs)

@@ -139,9 +139,7 @@ def of_these(member: MemberEvidence, members: Sequence[MemberEvidence], chosen: 
 
 def _names_others(member: MemberEvidence, ids: Collection[int]) -> bool:
     """Return whether the member's db lists peers and none of them is in ``ids``. Return False if ``ids`` is empty."""
-    peer_ids = (
-        {peer.id for peer in member.readable_db.peers} if member.readable_db and member.readable_db.sound else set()
-    )
+    peer_ids = {peer.id for peer in member.sound_db.peers} if member.sound_db else set()
     return bool(peer_ids and ids) and not peer_ids & set(ids)
 
 
@@ -166,10 +164,10 @@ def _peer_urls(member: MemberEvidence, cluster: int) -> set[str]:
 
 def _sure(member: MemberEvidence) -> int:
     """Return the revision that the member's disk is certain to reach, from its db or from an exact WAL replay."""
-    if member.readable_db is None or not member.readable_db.sound:
+    db, replay = member.sound_db, member.replay
+    if db is None:
         return 0
-    exact = member.replay is not None and not member.replay.doubts
-    return max(member.readable_db.revision, member.replay.revision if member.replay and exact else 0)
+    return max(db.revision, replay.revision if replay and not replay.doubts else 0)
 
 
 def _configured(member: MemberEvidence) -> int:

@@ -9,14 +9,7 @@ from collections import Counter
 from collections.abc import Callable, Collection, Hashable, Sequence
 from dataclasses import dataclass, field
 
-from requorum.evidence.model import (
-    MOST_COMPACTIONS,
-    Comparison,
-    DbEvidence,
-    LogEvidence,
-    MemberEvidence,
-    Unknown,
-)
+from requorum.evidence.model import MOST_COMPACTIONS, Comparison, DbEvidence, LogEvidence, MemberEvidence, Unknown
 from requorum.evidence.timelines import founded, restored_with
 from requorum.verdict.codes import Doubt, Reason
 from requorum.verdict.model import Finding
@@ -89,9 +82,9 @@ def check(
     altered: dict[str, str] = {}
     for member in members:
         db = member.readable_db
-        if not isinstance(db, DbEvidence):
+        if db is None:
             continue
-        alignment = db.alignment if db.alignment else None
+        alignment = db.alignment
         if alignment is not None and alignment.kind == "refuted":
             rejected[member.name] = f"the db was not produced by this WAL ({alignment.why})"
         elif alignment is not None and alignment.kind == "altered":
@@ -110,26 +103,21 @@ def check(
                 f"{alignment.index} or at a later entry with identical writes ({alignment.why})"
             )
         elif not (alignment is not None and alignment.kind in ("records", "start")):
-            reason = _beyond_all(member, members)
+            reason = _beyond_all(member, db, members)
             if reason:
                 rejected[member.name] = reason
-        reason = _restored_beside(member, members)
-        if reason:
+        if reason := _restored_beside(member, members):
             rejected[member.name] = reason
-        reason = _compacted(member, members)
-        if reason:
+        if reason := _compacted(member, db, members):
             rejected[member.name] = reason
         reason = _names_others(member, db)
         if reason and alignment is not None and alignment.kind in ("records", "moved", "unclear"):
             unstartable.setdefault(member.name, reason)
         elif reason:
             rejected.setdefault(member.name, f"the db was not produced by this WAL ({reason})")
-        reason = _term(member) or _storage(db)
-        if reason:
+        if reason := _term(member.wal, db) or _storage(db):
             unstartable.setdefault(member.name, reason)
-    sound = [
-        member for member in members if member.readable_db and member.readable_db.sound and member.name not in rejected
-    ]
+    sound = [member for member in members if member.sound_db and member.name not in rejected]
     for name, reason in (*_outvoted(sound), *_compacted_otherwise(sound)):
         unstartable.setdefault(name, reason)
     return DbChecks(
@@ -167,12 +155,12 @@ def _threw_others_out(member: MemberEvidence, members: Sequence[MemberEvidence])
     The voters come from the most up-to-date WAL of the other members. A db lags behind the acknowledged writes, so
     without a complete WAL the member's last writes are unknown.
     """
-    db, wal = member.db, member.log
+    db, wal = member.readable_db, member.wal
     others = [other.wal for other in members if other is not member and other.wal]
     head_wal = max((other for other in others if other.voter_sets), key=lambda other: other.last, default=None)
-    if head_wal is None or not isinstance(db, DbEvidence) or not set(head_wal.voter_sets[-1].voters) & set(db.removed):
+    if head_wal is None or db is None or not set(head_wal.voter_sets[-1].voters) & set(db.removed):
         return False
-    return not (isinstance(wal, LogEvidence) and wal.end_is_read and wal.last_index >= db.consistent_index)
+    return not (wal and wal.end_is_read and wal.last_index >= db.consistent_index)
 
 
 def _joined(member: MemberEvidence, members: Sequence[MemberEvidence], reason: str) -> bool:
@@ -180,11 +168,11 @@ def _joined(member: MemberEvidence, members: Sequence[MemberEvidence], reason: s
 
     The bootstrap entries, one per member, do not count, because they are not client writes.
     """
-    wal, db = member.log, member.db
-    if isinstance(wal, LogEvidence):
+    wal, db = member.wal, member.sound_db
+    if wal:
         others = [other.log for other in members if other is not member]
         return bool(restored_beside(wal, others)) and wal.last_index > (wal.restored_at or 0)
-    if not isinstance(db, DbEvidence) or not db.sound:
+    if db is None:
         return False
     rejected = db.alignment is not None and db.alignment.kind == "refuted"
     restored = rejected or bool(_restored_beside(member, members))
@@ -237,9 +225,8 @@ def _at_most(member: MemberEvidence) -> int:
     """Return the highest revision of the member's db and WAL replay, minus any revision bump. Return 0 without a sound
     db.
     """
-    if member.readable_db is None or not member.readable_db.sound:
-        return 0
-    return max(member.readable_db.revision, member.replay.revision if member.replay else 0) - member.readable_db.bumped
+    db = member.sound_db
+    return max(db.revision, member.replay.revision if member.replay else 0) - db.bumped if db else 0
 
 
 def _elsewhere(name: str, db: DbEvidence, compared: Sequence[Comparison], others: Collection[str]) -> bool:
@@ -272,20 +259,18 @@ def restored_beside(log: LogEvidence | Unknown, others: Sequence[LogEvidence | U
 
 def _restored_beside(member: MemberEvidence, members: Sequence[MemberEvidence]) -> str:
     """Return a message if the member was restored while others started empty. Use its db if it has no WAL."""
-    others = [other.log for other in members if other is not member]
-    if isinstance(member.log, LogEvidence) or not restored_with(member, founded(members)):
+    others = [other.wal for other in members if other is not member and other.wal]
+    if member.wal or not restored_with(member, founded(members)):
         return restored_beside(member.log, others)
-    if any(isinstance(other, LogEvidence) and other.restored_at == 0 for other in others):
+    if any(other.restored_at == 0 for other in others):
         return "the member was restored from a snapshot, but other members' WALs start from an empty store"
     return ""
 
 
-def _beyond_all(member: MemberEvidence, members: Sequence[MemberEvidence]) -> str:
+def _beyond_all(member: MemberEvidence, db: DbEvidence, members: Sequence[MemberEvidence]) -> str:
     """Return a message if the db's index is ahead of every WAL although its revision is not ahead of the other members."""
-    assert member.readable_db
-    wals = [other.wal for other in members if other.wal]
-    ends = [max([wal.last_index, wal.commit, *(entries.last for entries in wal.unreadable)]) for wal in wals]
-    if not ends or member.readable_db.consistent_index <= max(ends):
+    ends = [max(other.wal.end_index, other.wal.commit) for other in members if other.wal]
+    if not ends or db.consistent_index <= max(ends):
         return ""
     revisions = [
         other.readable_db.revision
@@ -297,21 +282,19 @@ def _beyond_all(member: MemberEvidence, members: Sequence[MemberEvidence]) -> st
         for other in members
         if other.replay and other is not member and other.replay.to_index <= max(ends)
     ]
-    if not revisions or member.readable_db.revision > max(revisions):
+    if not revisions or db.revision > max(revisions):
         return ""
     return (
-        f"the db's consistent index {member.readable_db.consistent_index} is past the end of every WAL (entry "
-        f"{max(ends)}), but its revision {member.readable_db.revision} is not ahead of the other members"
+        f"the db's consistent index {db.consistent_index} is past the end of every WAL (entry {max(ends)}), "
+        f"but its revision {db.revision} is not ahead of the other members"
     )
 
 
-def _compacted(member: MemberEvidence, members: Sequence[MemberEvidence]) -> str:
+def _compacted(member: MemberEvidence, db: DbEvidence, members: Sequence[MemberEvidence]) -> str:
     """Return a message if the db's compact revision is after its last record and no WAL or other db confirms it.
 
     etcd would open the store at that revision.
     """
-    assert member.readable_db
-    db = member.readable_db
     if db.revision == db.last_revision or (db.last_revision < 2 and db.revision < 2):
         return ""
     if any(other.wal and db.revision in other.wal.compactions for other in members):
@@ -341,19 +324,17 @@ def _names_others(member: MemberEvidence, db: DbEvidence) -> str:
     return "the db and the WAL list different members" if wal_ids and db_ids and not wal_ids & db_ids else ""
 
 
-def _term(member: MemberEvidence) -> str:
+def _term(wal: LogEvidence | None, db: DbEvidence) -> str:
     """Return a message if the db's term contradicts the WAL. With a wrong term, etcd would stop saving its consistent
     index.
     """
-    assert member.readable_db
-    if not member.readable_db.term or member.wal is None:
+    if not db.term or wal is None:
         return ""
-    index = member.readable_db.consistent_index
-    term = next((entries.term for entries in member.wal.runs if entries.first <= index <= entries.last), 0)
-    if term and term != member.readable_db.term:
-        return f"entry {index} has term {member.readable_db.term} in the db, but term {term} in the WAL"
-    if not term and member.readable_db.term > member.wal.last_term > 0:
-        return f"the db is at term {member.readable_db.term}, but the WAL ends in term {member.wal.last_term}"
+    term = wal.term_at(db.consistent_index)
+    if term and term != db.term:
+        return f"entry {db.consistent_index} has term {db.term} in the db, but term {term} in the WAL"
+    if not term and db.term > wal.last_term > 0:
+        return f"the db is at term {db.term}, but the WAL ends in term {wal.last_term}"
     return ""
 
 

@@ -35,8 +35,8 @@ def parting(member: MemberEvidence, others: Iterable[MemberEvidence]) -> ForcedS
     Either its WAL removes all other voters at once, or it is already the only voter when its WAL begins and another
     disk of the cluster has no record of the change.
     """
-    wal = member.log
-    if not isinstance(wal, LogEvidence) or not wal.voter_sets or wal.voter_sets[-1].voters != (wal.member_id,):
+    wal = member.wal
+    if wal is None or not wal.voter_sets or wal.voter_sets[-1].voters != (wal.member_id,):
         return None
     index, former_voters = forced(wal)
     if index:
@@ -48,13 +48,8 @@ def parting(member: MemberEvidence, others: Iterable[MemberEvidence]) -> ForcedS
     if len(wal.voter_sets) > 1 or first_set.index <= 1:
         return None  # the others were removed one by one, or the member was bootstrapped alone
     for other in others:
-        other_wal = other.log
-        if (
-            isinstance(other_wal, LogEvidence)
-            and other_wal.cluster_id == wal.cluster_id
-            and other_wal.voter_sets
-            and other is not member
-        ):
+        other_wal = other.wal
+        if other_wal and other_wal.cluster_id == wal.cluster_id and other_wal.voter_sets and other is not member:
             voters = other_wal.voter_sets[-1].voters
             if (
                 {wal.member_id, other_wal.member_id} <= set(voters)
@@ -102,7 +97,7 @@ def tell_all(members: Iterable[MemberEvidence], voters: Sequence[int], founders:
     return {
         wal.member_id
         for member in members
-        if isinstance(wal := member.log, LogEvidence)
+        if (wal := member.wal)
         and wal.member_id in voters
         and read_to_end(member)
         and not wal.blank
@@ -119,8 +114,8 @@ def founders_of(members: Iterable[MemberEvidence]) -> set[int]:
 
 def _goes_on(member: MemberEvidence, split: ForcedSplit, head: MemberEvidence) -> bool:
     """Return whether ``member`` is a former voter with entries, from the split on, that ``head`` never received."""
-    wal, head_wal = member.log, head.log
-    if not isinstance(wal, LogEvidence) or not isinstance(head_wal, LogEvidence) or wal.member_id not in split.before:
+    wal, head_wal = member.wal, head.wal
+    if wal is None or head_wal is None or wal.member_id not in split.before:
         return False
     return any(
         entries.last >= split.index

@@ -4,17 +4,7 @@ from collections.abc import Iterator, Sequence
 from dataclasses import replace
 
 from requorum.abridge import abridged
-from requorum.evidence.model import (
-    SHORT,
-    STARTUP,
-    DbEvidence,
-    LiveEvidence,
-    LogEvidence,
-    MemberConfig,
-    MemberEvidence,
-    Survey,
-    Unknown,
-)
+from requorum.evidence.model import SHORT, STARTUP, DbEvidence, LogEvidence, MemberEvidence, Survey, Unknown, known
 from requorum.evidence.shutdown_record import Disk, PowerOff
 from requorum.verdict.model import Finding
 
@@ -24,8 +14,8 @@ def newest(members: Sequence[MemberEvidence]) -> PowerOff | None:
     copies = [
         copy
         for member in members
-        for copy in (member.power_off, member.power_off_here)
-        if isinstance(copy, PowerOff) and _is_about(copy, member)
+        for copy in (known(member.power_off), known(member.power_off_here))
+        if copy and _is_about(copy, member)
     ]
     return max(
         copies,
@@ -76,8 +66,8 @@ def vouched(survey: Survey) -> Survey:
 
 def disk_of(member: MemberEvidence) -> Disk | None:
     """Return the member's disk state for a shutdown record, or None if its WAL, db or configuration is unknown."""
-    wal, db, config = member.log, member.db, member.config
-    if not (isinstance(wal, LogEvidence) and isinstance(db, DbEvidence) and isinstance(config, MemberConfig)):
+    wal, db, config = member.wal, member.readable_db, member.known_config
+    if wal is None or db is None or config is None:
         return None
     return Disk(
         member=member.name,
@@ -113,22 +103,22 @@ def contradiction(member: MemberEvidence, certificate: PowerOff) -> str:
 
     Return an empty string if it is unchanged, or if etcd has only advanced from the recorded state.
     """
-    recorded, status, wal, db = certificate.disk(member.name), member.live, member.log, member.db
+    recorded, status, wal, db = certificate.disk(member.name), member.status, member.wal, member.readable_db
     if recorded is None or not member.reachable:
         return ""
-    if isinstance(wal, LogEvidence) and wal.cluster_id not in (0, certificate.cluster_id):
+    if wal and wal.cluster_id not in (0, certificate.cluster_id):
         return (
             f"the disk belongs to cluster {wal.cluster_id:x}, but belonged to cluster {certificate.cluster_id:x} at "
             "shutdown"
         )
-    if isinstance(status, LiveEvidence) and status.leader:
+    if status and status.leader:
         return (
             f"the member is serving revision {status.revision}, but was at revision {recorded.revision} at shutdown"
             if status.revision < recorded.revision
             else ""
         )
-    if not isinstance(wal, LogEvidence) or not isinstance(db, DbEvidence):
-        return f"the {'db' if isinstance(wal, LogEvidence) else 'WAL'} is missing or unreadable"
+    if wal is None or db is None:
+        return f"the {'db' if wal else 'WAL'} is missing or unreadable"
     if wal.member_id != recorded.member_id:
         return f"the disk belongs to another member (ID {wal.member_id:x}, expected {recorded.member_id:x})"
     if wal.last < (recorded.term, recorded.index) or wal.last_index < recorded.commit:

@@ -218,11 +218,7 @@ def _among(compared: Sequence[Comparison], names: Collection[str]) -> list[Compa
 
 def _of_their_logs(members: Sequence[MemberEvidence]) -> list[MemberEvidence]:
     """Return the members whose dbs were verified against a WAL, record by record."""
-    return [
-        member
-        for member in members
-        if member.readable_db and member.readable_db.sound and member.readable_db.of_its_log
-    ]
+    return [member for member in members if member.sound_db and member.sound_db.of_its_log]
 
 
 def _set_back(alone: Sequence[str]) -> Doubt | None:

@@ -3,7 +3,7 @@
 import itertools
 from collections.abc import Sequence
 
-from requorum.evidence.model import DbEvidence, LogEvidence, MemberEvidence, VoterSet
+from requorum.evidence.model import LogEvidence, MemberEvidence, VoterSet
 from requorum.evidence.timelines import known_commit
 from requorum.verdict.cluster.identity import member_id
 from requorum.verdict.cluster.wal_checks import WalChecks
@@ -17,9 +17,7 @@ def voter_sets(
 
     Append a finding to ``findings`` for each removed member and each learner.
     """
-    wals = {
-        member.name: member.log for member in counted if isinstance(member.log, LogEvidence) and member.log.voter_sets
-    }
+    wals = {member.name: member.wal for member in counted if member.wal and member.wal.voter_sets}
     live_set = _living(counted)
     if live_set is not None:
         applicable = [live_set]
@@ -30,7 +28,7 @@ def voter_sets(
             wal for name, wal in wals.items() if name not in (*wal_checks.excluded, *_left_by_their_dbs(counted))
         ]
         lowest_commit = min([wal.commit for wal in usable_wals] or [head_wal.commit])
-        hidden = _hidden_change(next(member for member in counted if member.log is head_wal))
+        hidden = _hidden_change(next(member for member in counted if member.wal is head_wal))
         sets = (*head_wal.voter_sets, *(hidden or _changes_read_elsewhere(head_wal, usable_wals)))
         applicable = [
             voter_set
@@ -73,11 +71,7 @@ def _left_by_their_dbs(counted: Sequence[MemberEvidence]) -> set[str]:
     return {
         member.name
         for member in counted
-        if member.wal
-        and member.readable_db
-        and member.readable_db.sound
-        and member.readable_db.consistent_index
-        > max([member.wal.last_index, *(entries.last for entries in member.wal.unreadable)])
+        if member.wal and member.sound_db and member.sound_db.consistent_index > member.wal.end_index
     }
 
 
@@ -117,8 +111,8 @@ def _hidden_change(member: MemberEvidence) -> tuple[VoterSet, ...]:
 
     Only entries after the last readable change are considered. The result has one item or none.
     """
-    wal, db = member.log, member.db
-    if not isinstance(wal, LogEvidence) or not isinstance(db, DbEvidence) or not db.sound:
+    wal, db = member.wal, member.sound_db
+    if wal is None or db is None:
         return ()
     last = wal.voter_sets[-1]
     hidden = [

@@ -12,10 +12,8 @@ from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass
 
 from requorum.evidence.model import (
-    LogEvidence,
     MemberEvidence,
     VoterSet,
-    WalAlignment,
 )
 from requorum.evidence.timelines import known_commit
 from requorum.verdict.cluster.db_checks import restored_beside
@@ -66,11 +64,8 @@ def read_to_end(member: MemberEvidence) -> bool:
     A WAL that ends before its own commit index or its db is incomplete, even if it ends cleanly. Its tail was lost or
     never reached the disk.
     """
-    wal = member.log
-    if not isinstance(wal, LogEvidence) or not wal.end_is_read:
-        return False
-    min_end = max(wal.commit, _index_known(member))
-    return min_end <= max([wal.last_index, *(entries.last for entries in wal.unreadable)])
+    wal = member.wal
+    return wal is not None and wal.end_is_read and max(wal.commit, _index_known(member)) <= wal.end_index
 
 
 def _index_known(member: MemberEvidence) -> int:
@@ -115,7 +110,7 @@ def witnesses(
             )
             if member.known_config is None:
                 recreated.add(member.name)  # without a configuration, either disk could be the original
-        elif member.known_config and getattr(member.known_config, "unsafe_no_fsync", False):
+        elif member.known_config and member.known_config.unsafe_no_fsync:
             exclusion = Reason(
                 "unsafe-no-fsync",
                 "the member runs with `unsafe-no-fsync`, so acknowledged writes may be missing from its disk",
@@ -161,8 +156,8 @@ def _not_born_then(
     """Return an exclusion if the WAL was re-created after its member had joined the cluster, or None if nothing shows
     that.
     """
-    wal = member.log
-    assert isinstance(wal, LogEvidence)
+    wal = member.wal
+    assert wal
     others = [other.wal for other in with_wals if other is not member and other.wal]
     if wal.blank and any(not other.blank and other.last_index > wal.last_index for other in others):
         return Reason(
@@ -197,8 +192,8 @@ def _folder_further(member: MemberEvidence, min_index: int = 0) -> str:
 
     The copy must reach at least entry ``min_index``.
     """
-    wal = member.log
-    assert isinstance(wal, LogEvidence)
+    wal = member.wal
+    assert wal
     for directory in member.leftovers.folders if member.leftovers and not runs_now(member) else ():
         same_member = (directory.cluster_id, directory.member_id) == (wal.cluster_id, wal.member_id)
         if same_member and directory.last_index > _end(member) and directory.last_index >= min_index:
@@ -210,8 +205,8 @@ def _of_another_life(member: MemberEvidence, with_wals: Sequence[MemberEvidence]
     """Return an exclusion if the member was restored separately from the others, or its db was not produced by its WAL."""
     if reason := restored_beside(member.log, [other.log for other in with_wals if other is not member]):
         return Reason("restored", reason)
-    alignment = member.readable_db.footing if member.readable_db and member.readable_db.sound else None
-    if isinstance(alignment, WalAlignment) and alignment.kind == "refuted":
+    alignment = member.sound_db.alignment if member.sound_db else None
+    if alignment and alignment.kind == "refuted":
         return Reason("db-not-from-wal", f"the member's db was not produced by this WAL ({alignment.why})")
     return None
 
@@ -345,8 +340,8 @@ def may_have_reached(member: MemberEvidence, index: int) -> bool:
 
     An apparent torn write hides at most one page, because etcd writes its WAL in pages.
     """
-    wal = member.log
-    if not isinstance(wal, LogEvidence) or wal.end == "clean":
+    wal = member.wal
+    if wal is None or wal.end == "clean":
         return False
     max_hidden = MOST_TORN if wal.end == "torn" else wal.behind
     return max_hidden is None or index - _end(member) <= max_hidden
@@ -359,4 +354,4 @@ def unreadable_behind(member: MemberEvidence, index: int) -> bool:
 
 def _end(member: MemberEvidence) -> int:
     assert member.wal
-    return max([member.wal.last_index, *(entries.last for entries in member.wal.unreadable)])
+    return member.wal.end_index

@@ -110,22 +110,21 @@ def newest_of(survey: Survey, cluster: ClusterView, merged_wals: tuple[MergedLog
     """Compute the loss baseline from the cluster's members and from the leftover directories of all surveyed members."""
     forks, members, compared, disjoint = survey.forks, survey.members, survey.compared, survey.untied
     wals = tuple(member.wal for member in cluster.counted if member.wal)
-    head_wal = cluster.head.wal if cluster.head is not None and cluster.head.wal else None
+    head_wal = cluster.head_wal
     unproven = proof_gaps.unproven(cluster, forks) or force_new_cluster.unproven(cluster, members)
     empty_baseline = LossBaseline(
         log=head_wal, last=0, point=Point(index=0, revision=0, doubts=()), extra=(), others=(), unproven=None
     )
     states = [(empty_baseline.point, False)]  # (state, whether it relies on a db with an altered record)
     for member in cluster.counted:
-        if member.readable_db is None or not member.readable_db.sound or member.name in cluster.diverged:
+        db = member.sound_db
+        if db is None or member.name in cluster.diverged:
             continue
         altered = member.name in cluster.db_checks.altered
-        states.append(
-            (Point(index=member.readable_db.applied_index, revision=member.readable_db.revision, doubts=()), altered)
-        )
+        states.append((Point(index=db.applied_index, revision=db.revision, doubts=()), altered))
         if member.replay:
             shared_index = shared_to(member, empty_baseline, member.replay.to_index)
-            states.append((point_on(member.replay, member.readable_db, shared_index), altered))
+            states.append((point_on(member.replay, db, shared_index), altered))
     for merged in merged_wals:
         if all(wal_slice.proven for wal_slice in merged.pieces):
             replay = merged.tail
@@ -140,9 +139,7 @@ def newest_of(survey: Survey, cluster: ClusterView, merged_wals: tuple[MergedLog
     commit_indexes = [wal.commit for wal in wals]
     commit_indexes += [known_commit(member) for member in cluster.counted if member.name not in cluster.diverged]
     commit_indexes += [divergent_writes.index_counted(member, cluster) for member in cluster.counted]
-    last = max([*commit_indexes, best.index, head_wal.last_index if head_wal else 0])
-    if head_wal:
-        last = max([last, *(entries.last for entries in head_wal.unreadable)])
+    last = max([*commit_indexes, best.index, head_wal.end_index if head_wal else 0])
     unreadable_tails = [entries for wal in wals for entries in within(wal.unreadable, wal.last_index + 1, 1 << 62)]
     committed, origin = proof_gaps.own_words(cluster, "index")
     rolled_back: Doubt | None = None
@@ -207,13 +204,11 @@ def shared_to(member: MemberEvidence, newest: LossBaseline, to_index: int) -> in
     If the two disagree on a term, or the member's WAL is longer, this is the last index at which both have the same
     term.
     """
-    wal, head_wal = member.log, newest.log
-    if head_wal is None or wal is head_wal or not isinstance(wal, LogEvidence):
+    wal, head_wal = member.wal, newest.log
+    if head_wal is None or wal is None or wal is head_wal:
         return to_index
     last_match = 0
-    contradicts = to_index > head_wal.last_index and to_index > max(
-        (entries.last for entries in head_wal.unreadable), default=0
-    )
+    contradicts = to_index > head_wal.end_index
     for entries in wal.runs:
         for other in head_wal.runs:
             first, last = max(entries.first, other.first), min(entries.last, other.last, to_index)
@@ -283,10 +278,8 @@ def loss_of(source: Point, shared: int, newest: LossBaseline) -> Loss:
         # Same index, different revisions: one of the two was restored from data that the other lacks.
         lost = newest.point.revision - source.revision
     if lost:
-        span, lost = (
-            lost,
-            revision_bumps.writes_between(newest.point.revision - lost, newest.point.revision, newest.rebuild),
-        )
+        span = lost
+        lost = revision_bumps.writes_between(newest.point.revision - span, newest.point.revision, newest.rebuild)
         if lost < span:
             caveats += ("revisions skipped by a later revision bump are not counted as writes",)
         if lost > newest.point.index or revision_bumps.may_include_bump(lost):  # an entry adds at most one revision

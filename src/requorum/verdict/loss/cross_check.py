@@ -13,7 +13,7 @@ from bisect import bisect_left, bisect_right
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 
-from requorum.evidence.model import DbEvidence, Fork, LogEvidence, MemberEvidence, Survey, WalAlignment
+from requorum.evidence.model import Fork, LogEvidence, MemberEvidence, Survey
 from requorum.verdict.model import Source, StartAsIs
 
 _Span = tuple[int, int]
@@ -91,9 +91,9 @@ def _audited(survey: Survey, source: Source, cluster: int = 0) -> tuple[int, str
 def _of_snapshot(survey: Survey, source: Source, cluster: int) -> tuple[int, str]:
     """Count the writes that a snapshot lacks, starting from the trustworthy db with the highest revision."""
     dbs = [
-        (member, member.readable_db)
+        (member, member.sound_db)
         for member in survey.members
-        if member.readable_db and member.readable_db.sound
+        if member.sound_db
         if member.wal is None or cluster in (0, member.wal.cluster_id)
         if not _contradicted(member) and not _outvoted(member, survey)
     ]
@@ -235,8 +235,8 @@ def _same(name: str, other: str, survey: Survey) -> list[_Span]:
 
 def _contradicted(member: MemberEvidence) -> bool:
     """Return whether the member's WAL contradicts its db."""
-    alignment = member.readable_db.footing if member.readable_db else None
-    return isinstance(alignment, WalAlignment) and alignment.kind in ("refuted", "altered", "unclear")
+    alignment = member.readable_db.alignment if member.readable_db else None
+    return alignment is not None and alignment.kind in ("refuted", "altered", "unclear")
 
 
 def _size(spans: Sequence[_Span]) -> int:
@@ -356,8 +356,8 @@ def _records_there(survey: Survey, name: str, base: str) -> int:
     This compares records instead of entries, because both members may have been restored and then started different
     WALs.
     """
-    db = next((member.db for member in survey.members if member.name == name), None)
-    if name == base or not isinstance(db, DbEvidence) or not db.sound or db.alignment is None:
+    db = next((member.sound_db for member in survey.members if member.name == name), None)
+    if name == base or db is None or db.alignment is None:
         return 0
     index_confirmed = db.alignment.kind == "records" and db.consistent_index == db.applied_index
     agreed, _ = _alike(survey, name, base)
@@ -397,8 +397,8 @@ def _revisions(survey: Survey, choice: _Choice) -> tuple[int, str]:
     if not choice.revision:
         return 0, ""
     for member in survey.members:
-        db = member.db
-        if not isinstance(db, DbEvidence) or not db.sound or _outvoted(member, survey):
+        db = member.sound_db
+        if db is None or _outvoted(member, survey):
             continue
         if member.wal and choice.cluster not in (0, member.wal.cluster_id):
             continue

@@ -9,18 +9,8 @@ from dataclasses import dataclass, replace
 from requorum.evidence import revision_bumps
 from requorum.evidence.leftovers import FoundFolder
 from requorum.evidence.majority import held_alone, writes_after
-from requorum.evidence.model import (
-    Comparison,
-    DbEvidence,
-    Fork,
-    IndexRange,
-    LogEvidence,
-    MemberEvidence,
-    Survey,
-    WalAlignment,
-)
-from requorum.evidence.ranges import count, union, within
-from requorum.evidence.timelines import agrees, fork_of, of_one_log, restored_at
+from requorum.evidence.model import Comparison, Fork, LogEvidence, MemberEvidence, Survey
+from requorum.evidence.timelines import agrees, fork_of, max_writes_from, of_one_log, restored_at
 from requorum.verdict.cluster.cluster_id import of_these
 from requorum.verdict.cluster.view import ClusterView
 from requorum.verdict.codes import Doubt, Reason
@@ -89,17 +79,10 @@ def _diverged_folder(
     terms. The directory is ignored once the WAL has been purged past its last entry, since the cluster has long run
     without it.
     """
-    head_wal = cluster.head.log if cluster.head is not None else None
-    snapshot = next(
-        (
-            candidate
-            for candidate in survey.snapshots
-            if candidate.path == directory.db and candidate.host in ("", member.host)
-        ),
-        None,
-    )
-    db = snapshot.db if snapshot else None
-    if snapshot is None or not isinstance(db, DbEvidence) or not db.sound or not isinstance(head_wal, LogEvidence):
+    head_wal = cluster.head_wal
+    matches = (file for file in survey.snapshots if file.path == directory.db and file.host in ("", member.host))
+    snapshot = next(matches, None)
+    if snapshot is None or (db := snapshot.sound_db) is None or head_wal is None:
         return None
     if not any(entries.first <= directory.last_index for entries in head_wal.runs):
         return None
@@ -143,12 +126,8 @@ def _overwritten_from(member: MemberEvidence, directory: FoundFolder, cluster: C
     The overwritten entries may have been acknowledged, because the member has since voted under the same ID with an
     empty disk.
     """
-    wal, head_wal = member.wal, cluster.head.log if cluster.head is not None else None
-    if (
-        not isinstance(wal, LogEvidence)
-        or not isinstance(head_wal, LogEvidence)
-        or wal.member_id != directory.member_id
-    ):
+    wal, head_wal = member.wal, cluster.head_wal
+    if wal is None or head_wal is None or wal.member_id != directory.member_id:
         return 0
     fork = min((entries.first for entries in head_wal.runs if entries.term > directory.last_term), default=0)
     if not 0 < fork <= directory.last_index:
@@ -231,15 +210,14 @@ def _held_from(
     Data restored from a snapshot is in no WAL, so it is counted from the db. Records that also exist in a db of the
     chosen timeline are not lost, whichever entries wrote them.
     """
-    end, writes = _from(wal, index)
-    if member.readable_db and member.readable_db.sound:
-        unique_writes, alignment = _of_its_own(member, cluster, compared), member.readable_db.footing
+    end = wal.end_index
+    if db := member.sound_db:
+        unique_writes = _of_its_own(member, cluster, compared)
         # Trust the db's index only if the WAL confirms it.
-        index_confirmed = isinstance(alignment, WalAlignment) and alignment.kind in ("records", "start")
-        applied = member.readable_db.applied_index if index_confirmed else 0
+        applied = db.applied_index if db.alignment and db.alignment.kind in ("records", "start") else 0
         if wal.restored_at or (applied and not (unique_writes and tied)):
-            return end, unique_writes + _from(wal, max(index, applied + 1))[1]
-    return end, writes + _behind_its_log(member, cluster, max(end, index - 1))
+            return end, unique_writes + max_writes_from(wal, max(index, applied + 1))
+    return end, max_writes_from(wal, index) + _behind_its_log(member, cluster, max(end, index - 1))
 
 
 def _behind_its_log(member: MemberEvidence, cluster: ClusterView, end: int) -> int:
@@ -249,9 +227,8 @@ def _behind_its_log(member: MemberEvidence, cluster: ClusterView, end: int) -> i
     """
     if applied := index_counted(member, cluster):
         return max(applied - end, 0)
-    if member.readable_db is None or not member.readable_db.sound:
-        return 0
-    return max(min(member.readable_db.applied_index - end, member.readable_db.last_revision - 1), 0)
+    db = member.sound_db
+    return max(min(db.applied_index - end, db.last_revision - 1), 0) if db else 0
 
 
 def unread(cluster: ClusterView, forks: Sequence[Fork], members: Sequence[MemberEvidence]) -> Doubt | None:
@@ -302,15 +279,15 @@ def strangers(
         if member.wal is None or member.wal.cluster_id in (0, cluster.cluster_id):
             continue
         index = 1 + (member.wal.restored_at or 0)
-        last, writes = _from(member.wal, index)
+        last, writes = member.wal.end_index, max_writes_from(member.wal, index)
         shared = _shared(member, cluster, compared)
         if shared > 1:  # both clusters have the same data up to the snapshot that this one was restored from
             restore_revision = restored_at(cluster.counted)
             if not _differs_by(restore_revision, member, cluster, compared):
                 shared = max(shared, restore_revision)
             writes = writes_after(member, shared)
-        elif member.wal.restored_at and member.readable_db and member.readable_db.sound:
-            writes = _from(member.wal, max(index, member.readable_db.applied_index + 1))[1]
+        elif member.wal.restored_at and member.sound_db:
+            writes = max_writes_from(member.wal, max(index, member.sound_db.applied_index + 1))
             writes += _of_its_own(member, cluster, compared)
         description = "belongs to another cluster and has that cluster's writes"
         divergent.append(DivergentWrites(names=(member.name,), fork=index, last=last, writes=writes, what=description))
@@ -340,7 +317,7 @@ def later(cluster: ClusterView, members: Sequence[MemberEvidence]) -> tuple[Memb
     its own, so disks of larger clusters are treated as earlier incarnations. So is the cluster that this one was
     rebuilt from.
     """
-    head_wal = cluster.head.wal if cluster.head is not None and cluster.head.wal else None
+    head_wal = cluster.head_wal
     with_wals = [member for member in cluster.counted if member.wal] or cluster.counted
     stopped_at = max((member.readable_db.modified for member in with_wals if member.readable_db), default="")
     known_ids = {*cluster.voters, *(head_wal.founders if head_wal is not None else ())}
@@ -369,7 +346,7 @@ def earlier(
     who created it may have overlooked them. An older cluster has long been in use, so a disk then counts only if a
     comparison shows writes that the cluster lacks.
     """
-    head_wal = cluster.head.wal if cluster.head is not None and cluster.head.wal else None
+    head_wal = cluster.head_wal
     if head_wal is None:
         return ()
     successors = later(cluster, members)
@@ -386,8 +363,8 @@ def earlier(
 
 def _without_log(member: MemberEvidence, known_ids: Collection[int], stopped_at: str) -> bool:
     """Return whether the member has no WAL and its db belongs to a later one-member cluster."""
-    db = member.db
-    if member.wal or not isinstance(db, DbEvidence) or not db.sound or not known_ids:
+    db = member.sound_db
+    if member.wal or db is None or not known_ids:
         return False
     return len(db.peers) == 1 and db.peers[0].id not in known_ids and db.modified > stopped_at
 
@@ -398,18 +375,16 @@ def gone(cluster: ClusterView, compared: Sequence[Comparison]) -> tuple[Divergen
     A db is skipped if all of its records were verified against the WAL and it is not ahead of the most up-to-date WAL.
     """
     divergent = []
-    last = cluster.head.wal.last_index if cluster.head and cluster.head.wal else 0
+    last = cluster.head_wal.last_index if cluster.head_wal else 0
     for member in cluster.gone:
-        if member in cluster.removed and member.readable_db and member.readable_db.applied_index <= last:
+        db = member.sound_db
+        if db is None or (member in cluster.removed and db.applied_index <= last):
             continue
-        writes = _of_its_own(member, cluster, compared) if member.readable_db and member.readable_db.sound else 0
-        if writes:
+        if writes := _of_its_own(member, cluster, compared):
             description = "is no longer a member, but its db may have writes that the other members lack,"
-            index = member.readable_db.applied_index if member.readable_db else 0
+            fork = max(db.applied_index - writes, 0) + 1
             divergent.append(
-                DivergentWrites(
-                    names=(member.name,), fork=max(index - writes, 0) + 1, last=index, writes=writes, what=description
-                )
+                DivergentWrites(names=(member.name,), fork=fork, last=db.applied_index, writes=writes, what=description)
             )
     return tuple(divergent)
 
@@ -436,19 +411,8 @@ def _shared(member: MemberEvidence, cluster: ClusterView, compared: Sequence[Com
     return shared
 
 
-def _from(wal: LogEvidence, index: int) -> tuple[int, int]:
-    """Return the last index of ``wal``, and an upper bound on its writes from entry ``index`` on."""
-    end = max([wal.last_index, *(entries.last for entries in wal.unreadable)])
-    unclassified = (
-        [IndexRange(first=index, last=min(end, wal.classified_above))] if index <= wal.classified_above else []
-    )
-    return end, count(union(within(wal.possible_writes, index, end), within(wal.unreadable, index, end), unclassified))
-
-
 def index_counted(member: MemberEvidence, cluster: ClusterView) -> int:
     """Return the applied index of the member's db, or 0 if the db is missing, damaged or contradicted."""
-    if member.readable_db is None or not member.readable_db.sound:
+    if member.sound_db is None or member.name in cluster.diverged or member.name in cluster.db_checks.unfit:
         return 0
-    if member.name in cluster.diverged or member.name in cluster.db_checks.unfit:
-        return 0
-    return member.readable_db.applied_index
+    return member.sound_db.applied_index

@@ -1,6 +1,6 @@
 """Find dbs that may be from another incarnation of the cluster, and so may have writes that the WALs lack."""
 
-from requorum.evidence.model import DbEvidence, LogEvidence, MemberEvidence
+from requorum.evidence.model import MemberEvidence
 from requorum.verdict.cluster.view import ClusterView
 from requorum.verdict.loss.baseline import LossBaseline
 
@@ -16,8 +16,8 @@ def of_another_life(cluster: ClusterView, newest: LossBaseline) -> dict[str, str
     accounted_for = {*cluster.db_checks.elsewhere}
     accounted_for |= set() if newest.unproven else {*cluster.db_checks.joined, *cluster.db_checks.forced}
     for member in cluster.counted:
-        db = member.db
-        if not isinstance(db, DbEvidence) or not db.sound or member.name in accounted_for:
+        db = member.sound_db
+        if db is None or member.name in accounted_for:
             continue
         if reason := cluster.db_checks.refuted.get(member.name, ""):
             reasons[member.name] = _does_not_count(member, reason)
@@ -51,8 +51,8 @@ def _joined_beyond(member: MemberEvidence, cluster: ClusterView) -> str:
     This applies only if the db of ``member`` is ahead of its own WAL. The rejoined member may have voted for a
     different leader, so its later entries may not be the ones that the db applied.
     """
-    wal, db = member.log, member.db
-    if not isinstance(wal, LogEvidence) or not isinstance(db, DbEvidence) or db.consistent_index <= wal.last_index:
+    wal, db = member.wal, member.readable_db
+    if wal is None or db is None or db.consistent_index <= wal.last_index:
         return ""
     emptied = [other for other in cluster.counted if other.name in cluster.wal_checks.excluded and other is not member]
     return next(
@@ -70,13 +70,14 @@ def another_term(member: MemberEvidence, newest: LossBaseline) -> str:
 
     A mismatch puts the db on another timeline. The check is skipped if the member's own WAL has the db's last entry.
     """
-    db, head_wal, wal = member.db, newest.log, member.log
-    if head_wal is None or not isinstance(db, DbEvidence):
+    db, head_wal, wal = member.readable_db, newest.log, member.wal
+    if head_wal is None or db is None:
         return ""
-    index, end_term = db.consistent_index, head_wal.last_term if db.consistent_index > head_wal.last_index else 0
-    if isinstance(wal, LogEvidence) and any(entries.first <= index <= entries.last for entries in wal.runs):
+    index = db.consistent_index
+    if wal and any(entries.first <= index <= entries.last for entries in wal.runs):
         return ""
-    term = next((entries.term for entries in head_wal.runs if entries.first <= index <= entries.last), end_term)
+    end_term = head_wal.last_term if index > head_wal.last_index else 0
+    term = head_wal.term_at(index) or end_term
     if not term or not db.term or term == db.term:
         return ""
     mismatch = f"ends at an earlier index, in term {term}" if end_term else f"has term {term} at the same index"

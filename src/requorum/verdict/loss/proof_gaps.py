@@ -8,7 +8,7 @@ from collections.abc import Sequence
 from typing import Literal
 
 from requorum.evidence.leftovers import CUT_OFF_LOG
-from requorum.evidence.model import DbEvidence, Fork, LogEvidence, MemberEvidence, VoterSet
+from requorum.evidence.model import Fork, MemberEvidence, VoterSet
 from requorum.evidence.timelines import fork_of
 from requorum.verdict.cluster import force_new_cluster, shutdown_record
 from requorum.verdict.cluster.identity import member_id
@@ -42,14 +42,12 @@ def _applied_elsewhere(cluster: ClusterView) -> Doubt | None:
     An applied entry was committed, so disks must have been rolled back or wiped. Only dbs that are ahead of their own
     WAL, or have no WAL, are checked.
     """
-    head_wal = cluster.head.wal if cluster.head is not None and cluster.head.wal else None
+    head_wal = cluster.head_wal
     if head_wal is None:
         return None
     for holder in cluster.counted:
-        db, wal = holder.db, holder.log
-        if not isinstance(db, DbEvidence) or not db.sound:
-            continue
-        if isinstance(wal, LogEvidence) and wal.last_index >= db.applied_index:
+        db = holder.sound_db
+        if db is None or (holder.wal and holder.wal.last_index >= db.applied_index):
             continue
         if holder.name in cluster.db_checks.contradicted or holder.name in cluster.diverged:
             continue
@@ -86,7 +84,7 @@ def _removed_since(cluster: ClusterView, voter_set: VoterSet) -> set[int]:
 
     Such a WAL was read to the end, includes the member's removal, and is no longer than the most up-to-date WAL.
     """
-    head_wal = cluster.head.wal if cluster.head is not None and cluster.head.wal else None
+    head_wal = cluster.head_wal
     voter_ids = set()
     for member in cluster.gone:
         voter_id = member_id(member)
@@ -176,22 +174,17 @@ def before_its_commit(cluster: ClusterView, reached: int) -> Doubt | None:
 
     ``reached`` is the last index known from other evidence.
     """
-    with_wals = [member for member in cluster.counted if member.wal]
-    ends = [max([wal.last_index, *(entries.last for entries in wal.unreadable)]) for wal in map(_log, with_wals)]
-    for member in with_wals:
-        commit = _log(member).commit
-        if commit > max([reached, *ends]) and not any(may_have_reached(other, commit) for other in with_wals):
+    wals = [(member, member.wal) for member in cluster.counted if member.wal]
+    end = max([reached, *(wal.end_index for _, wal in wals)])
+    for member, wal in wals:
+        commit = wal.commit
+        if commit > end and not any(may_have_reached(other, commit) for other in cluster.counted):
             return Reason(
                 "commit-beyond-wals",
                 f"the WALs were truncated or rolled back, so later writes are unknown: {member.name} records "
                 f"entry {commit} as committed, but every WAL ends before it",
             )
     return None
-
-
-def _log(member: MemberEvidence) -> LogEvidence:
-    assert member.wal
-    return member.wal
 
 
 def behind_a_cut(cluster: ClusterView, told: int) -> tuple[int, Doubt | None]:
@@ -211,12 +204,10 @@ def behind_a_cut(cluster: ClusterView, told: int) -> tuple[int, Doubt | None]:
     revision, name = max(candidates, default=(0, ""))
     if revision <= told:
         return 0, None
-    return revision, (
-        Reason(
-            "db-ahead-of-repair",
-            f"etcd truncated {name}'s WAL, but the db continues to revision {revision}; the truncated entries "
-            "may have included more writes",
-        )
+    return revision, Reason(
+        "db-ahead-of-repair",
+        f"etcd truncated {name}'s WAL, but the db continues to revision {revision}; the truncated entries "
+        "may have included more writes",
     )
 
 
@@ -226,10 +217,10 @@ def removed_member_ahead(cluster: ClusterView, max_revision: int) -> Doubt | Non
     A member that was removed normally is never ahead, so this one was forced out or ran on different data.
     """
     for member in cluster.gone:
-        if member.readable_db and member.readable_db.sound and member.readable_db.last_revision > max_revision:
+        if (db := member.sound_db) and db.last_revision > max_revision:
             return Reason(
                 "removed-member-ahead",
-                f"{member.name} was removed from the cluster, but its db is at revision {member.readable_db.last_revision} "
+                f"{member.name} was removed from the cluster, but its db is at revision {db.last_revision} "
                 f"and the remaining members reach only {max_revision}",
             )
     return None
@@ -241,8 +232,8 @@ def beyond_the_logs(cluster: ClusterView, last: int, max_revision: int) -> Doubt
     Such a db was copied into place and then served clients.
     """
     for member in cluster.counted:
-        db = member.db
-        if member.wal or not isinstance(db, DbEvidence) or not db.sound:
+        db = member.sound_db
+        if member.wal or db is None:
             continue
         if member.name in cluster.diverged and db.consistent_index > last and db.revision > max_revision:
             return Reason(
@@ -265,8 +256,8 @@ def before_a_restore(cluster: ClusterView, members: Sequence[MemberEvidence], ma
     urls = {
         url
         for member in cluster.counted
-        for part in (member.db, member.wal)
-        if isinstance(part, DbEvidence | LogEvidence)
+        for part in (member.readable_db, member.wal)
+        if part
         for peer in part.peers
         for url in peer.peer_urls
     }

@@ -7,7 +7,7 @@ acknowledgment. They are then neither a loss nor a reason to rebuild a cluster t
 
 from dataclasses import replace
 
-from requorum.evidence.model import LogEvidence, MemberEvidence, ReplayResult, Survey, TermRange
+from requorum.evidence.model import LogEvidence, MemberEvidence, Survey, TermRange
 from requorum.evidence.ranges import within
 from requorum.evidence.timelines import known_commit
 from requorum.verdict.cluster.identity import member_id
@@ -47,33 +47,27 @@ def _last_heard(holder: MemberEvidence, log: LogEvidence, cluster: ClusterView) 
         for member in cluster.counted
         if member is not holder and member.name not in cluster.wal_checks.excluded and member.wal
     ]
-    others_last = max((other.last for other in others), default=(0, 0))
-    end_index = max([log.last_index, *(entries.last for entries in log.unreadable)])
-    damaged = unreadable_behind(holder, others_last[1]) or not log.end_is_read
-    if (
-        end_index <= others_last[1]
-        or not damaged
-        or not any(
-            entries.term == others_last[0] and entries.first <= others_last[1] <= entries.last for entries in log.runs
-        )
-    ):
+    term, index = max((other.last for other in others), default=(0, 0))
+    damaged = unreadable_behind(holder, index) or not log.end_is_read
+    matches = any(entries.term == term and entries.first <= index <= entries.last for entries in log.runs)
+    if log.end_index <= index or not damaged or not matches:
         return 0
     may_have_held = {
         member_id(member)
         for member in cluster.counted
-        if unreadable_behind(member, others_last[1]) or may_have_reached(member, others_last[1] + 1)
+        if unreadable_behind(member, index) or may_have_reached(member, index + 1)
     }
     for voter_set in (*cluster.standing, *cluster.voter_sets):
         if len(cluster.read(voter_set.voters) - may_have_held - {member_id(holder)}) < enough(len(voter_set.voters)):
             return 0
     commit_indexes = [own_words(cluster, "index")[0], *(other.commit for other in (log, *others))]
     commit_indexes += [max(known_commit(member), index_counted(member, cluster)) for member in cluster.counted]
-    return others_last[1] if max(commit_indexes) <= others_last[1] else 0
+    return index if max(commit_indexes) <= index else 0
 
 
 def _ending_at(member: MemberEvidence, last: int) -> MemberEvidence:
-    wal, replay = member.log, member.tail
-    assert isinstance(wal, LogEvidence)
+    wal, replay = member.wal, member.replay
+    assert wal
     term_ranges = tuple(
         TermRange(first=entries.first, last=min(entries.last, last), term=entries.term)
         for entries in wal.runs
@@ -88,7 +82,7 @@ def _ending_at(member: MemberEvidence, last: int) -> MemberEvidence:
         unreadable=within(wal.unreadable, 0, last),
         voter_sets=tuple(voter_set for voter_set in wal.voter_sets if voter_set.index <= last),
     )
-    if isinstance(replay, ReplayResult) and replay.to_index > last and member.readable_db:
+    if replay and replay.to_index > last and member.readable_db:
         revision = point_on(replay, member.readable_db, last).revision
         replay = replace(
             replay,
@@ -97,4 +91,4 @@ def _ending_at(member: MemberEvidence, last: int) -> MemberEvidence:
             revision=revision,
             writes=within(replay.writes, 0, last),
         )
-    return replace(member, log=wal, tail=replay)
+    return replace(member, log=wal, tail=replay or member.tail)
