@@ -130,9 +130,7 @@ def _furthest(
 
 
 def _lies_on(db: DbEvidence, segments: Sequence[_Stretch]) -> bool:
-    """Return whether the term of the db's last entry is compatible with this timeline. etcd 3.4 does not store that
-    term.
-    """
+    """Return whether the term of the db's last entry fits this timeline. etcd 3.4 does not store that term."""
     if db.applied_index != db.consistent_index:
         return True  # the stored index and term are known to be wrong, and the db was aligned by its records instead
     term = _term_at(segments, db.consistent_index)

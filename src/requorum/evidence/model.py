@@ -313,9 +313,7 @@ A snapshot without a checksum also gets this value if it has too few such record
 """
 NOT_COMPARED = "the dbs could not be compared"
 SHORT = "short"
-"""The value of ``LogEvidence.end`` if the last WAL file was truncated after an intact record. Later entries are
-unknown.
-"""
+"""The ``end`` value of a WAL whose last file was truncated after an intact record. Any later entries are unknown."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

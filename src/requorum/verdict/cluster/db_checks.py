@@ -222,9 +222,7 @@ def _restored_alone(member: MemberEvidence, others: Sequence[MemberEvidence], co
 
 
 def _at_most(member: MemberEvidence) -> int:
-    """Return the highest revision of the member's db and WAL replay, minus any revision bump. Return 0 without a sound
-    db.
-    """
+    """Return the revision after replaying the member's WAL, minus any revision bump, or 0 without a sound db."""
     db = member.sound_db
     return max(db.revision, member.replay.revision if member.replay else 0) - db.bumped if db else 0
 
@@ -325,9 +323,7 @@ def _names_others(member: MemberEvidence, db: DbEvidence) -> str:
 
 
 def _term(wal: LogEvidence | None, db: DbEvidence) -> str:
-    """Return a message if the db's term contradicts the WAL. With a wrong term, etcd would stop saving its consistent
-    index.
-    """
+    """Return a message if the db's term contradicts the WAL. etcd would then stop saving its consistent index."""
     if not db.term or wal is None:
         return ""
     term = wal.term_at(db.consistent_index)
@@ -422,9 +418,7 @@ stores no raft configuration in its db, and runs alongside 3.5 during an upgrade
 
 
 def _outvoted(members: Sequence[MemberEvidence]) -> list[tuple[str, str]]:
-    """Return (member name, reason) for each db whose metadata differs from the majority's. This needs at least three
-    dbs.
-    """
+    """Return (member name, reason) for each db whose metadata differs from the majority of three or more dbs."""
     dbs = {member.name: member.readable_db for member in members if member.readable_db}
     if len(dbs) < 3 or _changed_between(members):
         return []

@@ -129,8 +129,7 @@ def _goes_on(member: MemberEvidence, split: ForcedSplit, head: MemberEvidence) -
 
 
 def unproven(cluster: ClusterView, members: Sequence[MemberEvidence]) -> Doubt | None:
-    """Return a doubt if the most up-to-date member was forced into a new cluster and may have dropped acknowledged
-    writes.
+    """Return a doubt if ``--force-new-cluster`` may have dropped acknowledged writes from the most up-to-date WAL.
 
     To rule that out, enough former voters must have complete WALs. Any entries that they have after the split belong to
     another timeline.

@@ -187,8 +187,7 @@ def _along(
 
 
 def _gone_over(survey: Survey, cluster_members: Sequence[MemberEvidence], voters: Collection[int]) -> dict[int, str]:
-    """Return the members whose disks now have another cluster's WAL, as a map from their ID in this cluster to their
-    name.
+    """Return the names of this cluster's members whose disks now have another cluster's WAL, by original member ID.
 
     This happens when a snapshot is restored by hand. A disk is identified by its configured peer URLs. A disk without a
     configuration may have belonged to any voter whose disk is missing.
@@ -222,9 +221,7 @@ def _of_their_logs(members: Sequence[MemberEvidence]) -> list[MemberEvidence]:
 
 
 def _set_back(alone: Sequence[str]) -> Doubt | None:
-    """Return a doubt about members that seem to lag but have writes that the others lack, or None if ``names`` is
-    empty.
-    """
+    """Return a doubt about the members, if any, that seem to lag but have writes that the others lack."""
     if not alone:
         return None
     return Reason(

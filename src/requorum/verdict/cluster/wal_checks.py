@@ -24,9 +24,7 @@ from requorum.verdict.model import Finding
 Exclusion = Reason[ExcludedCode]
 
 MOST_TORN = 4096 // 24
-"""The maximum number of entries in one 4 KiB WAL page (walPageBytes in etcd's wal/encoder.go), at 24 bytes or more
-each.
-"""
+"""The maximum number of entries in one 4 KiB WAL page (etcd's wal/encoder.go, walPageBytes), at 24 bytes each."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -153,9 +151,7 @@ def witnesses(
 def _not_born_then(
     member: MemberEvidence, with_wals: Sequence[MemberEvidence], initial_ids: set[int]
 ) -> Exclusion | None:
-    """Return an exclusion if the WAL was re-created after its member had joined the cluster, or None if nothing shows
-    that.
-    """
+    """Return an exclusion if the WAL shows signs of being re-created after its member joined the cluster."""
     wal = member.wal
     assert wal
     others = [other.wal for other in with_wals if other is not member and other.wal]
@@ -286,12 +282,11 @@ def _without_votes(
     sets: Sequence[VoterSet],
     head: MemberEvidence,
 ) -> tuple[tuple[str, ...], str]:
-    """Find an election in the WAL of ``head`` that cannot have had a valid quorum. Return the suspects and an
-    explanation.
+    """Find an election in the WAL of ``head`` that had no valid quorum. Return the suspects and an explanation.
 
-    A member never votes for a log that ends in an earlier term than its own (Raft paper, section 5.4.1). A vote that a
-    wiped member cast before it had a WAL again is not valid either. Only members in ``candidates`` are named as
-    suspects, because the rest are already excluded from the proof.
+    A member never votes for a log that ends in an earlier term than its own (Raft paper, section 5.4.1). A vote cast by
+    a member with a wiped disk is not valid either. Only members in ``candidates`` are named as suspects, because the
+    rest are already excluded from the proof.
     """
     if not sets or head.wal is None:
         return (), ""
@@ -314,9 +309,9 @@ def _without_votes(
             continue
         return tuple(sorted(set(ineligible.values()) & {member.name for member in candidates})), (
             "a disk was wiped or rolled back, and writes may have been acknowledged on two timelines: the "
-            f"leader of term {entries.term} had no quorum without {' and '.join(sorted(ineligible.values()))}, whose "
-            f"WALs rule out a valid vote (they have entries from a later term than {head.name}'s entry "
-            f"{previous.last}, or were created after the election)"
+            f"leader of term {entries.term} had no quorum without {' and '.join(sorted(ineligible.values()))}, "
+            f"whose votes cannot have been valid (their WALs have a later term than {head.name}'s entry "
+            f"{previous.last}, or were re-created in term {entries.term} or later)"
         )
     return (), ""
 

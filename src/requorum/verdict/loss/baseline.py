@@ -236,7 +236,7 @@ def behind(newest: LossBaseline, index: int) -> tuple[int, tuple[str, ...]]:
     unreadable = count(minus(later_entries, intact)) + count(newest.extra)
     reasons = []
     if unreadable:
-        reasons.append(f"{unreadable} entries are unreadable on every disk and count as one write each")
+        reasons.append(f"each entry that is unreadable on every disk counts as one write ({unreadable} in total)")
     if count(possible_writes) > count(minus(later_entries, intact)):
         reasons.append(
             "the count after a damaged entry is an upper bound: some transactions, deletes and lease operations "
@@ -283,12 +283,7 @@ def loss_of(source: Point, shared: int, newest: LossBaseline) -> Loss:
         if lost < span:
             caveats += ("revisions skipped by a later revision bump are not counted as writes",)
         if lost > newest.point.index or revision_bumps.may_include_bump(lost):  # an entry adds at most one revision
-            caveats += (
-                (
-                    "the count is a difference in revisions, so it includes any revision bump that requorum has no "
-                    "record of"
-                ),
-            )
+            caveats += ("the count is based on revisions, so it includes any unrecorded revision bump",)
     later_writes, reasons = behind(newest, counted_to)
     lost += later_writes
     for divergent in newest.held:

@@ -441,9 +441,7 @@ def _skipped(survey: Survey, member: MemberEvidence, after: int, last: int, clus
 
 
 def _outvoted(member: MemberEvidence, survey: Survey) -> bool:
-    """Return whether, in some comparison, all other members (at least two) agree with each other but not with
-    ``member``.
-    """
+    """Return whether ``member`` is the only one that differs in some comparison of three or more."""
     for comparison in survey.compared:
         own_values = [result.value for result in comparison.stands if result.member == member.name]
         others = [result.value for result in comparison.stands if result.member != member.name]

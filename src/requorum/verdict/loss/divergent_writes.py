@@ -340,11 +340,11 @@ def later(cluster: ClusterView, members: Sequence[MemberEvidence]) -> tuple[Memb
 def earlier(
     cluster: ClusterView, members: Sequence[MemberEvidence], untied: Sequence[Comparison]
 ) -> tuple[MemberEvidence, ...]:
-    """Return the members whose disks belong to an earlier cluster of the same members and still count toward the loss.
+    """Return the members whose disks belong to an earlier cluster of the same members and count toward the loss.
 
-    All such disks count while this cluster's WAL still reaches back to its bootstrap or restore, because the operator
-    who created it may have overlooked them. An older cluster has long been in use, so a disk then counts only if a
-    comparison shows writes that the cluster lacks.
+    All such disks count while the current cluster's WAL still reaches back to its bootstrap or restore, because the
+    operator who created it may have overlooked them. After that, the current cluster has long been in use, and a disk
+    counts only if a comparison shows writes that the cluster lacks.
     """
     head_wal = cluster.head_wal
     if head_wal is None:

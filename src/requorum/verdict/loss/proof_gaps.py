@@ -57,9 +57,9 @@ def _applied_elsewhere(cluster: ClusterView) -> Doubt | None:
         if next_term_index and next_term_index <= db.applied_index:
             return Reason(
                 "committed-on-other-timeline",
-                f"two timelines were committed, so more writes may have been lost: {holder.name}'s db is at "
-                f"entry {db.applied_index} in term {db.term}, but the most up-to-date WAL is in a later term "
-                f"from entry {next_term_index} on",
+                f"entries were committed on two timelines, so more writes may have been lost: {holder.name}'s "
+                f"db is at entry {db.applied_index} in term {db.term}, but the most up-to-date WAL is in a "
+                f"later term from entry {next_term_index} on",
             )
         lacking = {
             member_id(member): member.name
