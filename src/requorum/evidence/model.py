@@ -21,7 +21,16 @@ from requorum.deployments.values import BY_HAND as BY_HAND
 from requorum.deployments.values import Deployment as Deployment
 from requorum.etcd.binaries import Binaries as Binaries
 from requorum.etcdfiles.wal import waldir
-from requorum.evidence.codes import ComparisonKind, LogRefusalCode, UnknownCode
+from requorum.evidence.codes import LogRefusalCode, UnknownCode
+from requorum.evidence.comparisons import Comparison as Comparison
+from requorum.evidence.comparisons import Fork as Fork
+from requorum.evidence.comparisons import MemberValue as MemberValue
+from requorum.evidence.host import Certificate as Certificate
+from requorum.evidence.host import DiskLayout as DiskLayout
+from requorum.evidence.host import HostEvidence as HostEvidence
+from requorum.evidence.host import OffHost as OffHost
+from requorum.evidence.host import ProcessEvidence as ProcessEvidence
+from requorum.evidence.host import Service as Service
 from requorum.evidence.leftovers import Leftovers as Leftovers
 from requorum.evidence.shutdown_record import PowerOff
 from requorum.hosts.ssh.address import HERE as HERE
@@ -317,66 +326,6 @@ SHORT = "short"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class MemberValue:
-    """One member's value in a comparison, such as a digest of its records or a revision."""
-
-    member: str
-    value: str
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Comparison:
-    """A comparison of the members' data at one point of their shared timeline, where it should be identical.
-
-    - ``kind``: whether it compares the records up to revision ``up_to`` or the revision after entry ``up_to``.
-    - ``what``: a description of what was compared, for messages.
-    - ``stands``: the value of each member.
-    """
-
-    what: str
-    stands: tuple[MemberValue, ...]
-    kind: ComparisonKind = "not-compared"
-    up_to: int = 0
-
-    @classmethod
-    def records(cls, revision: int, stands: tuple[MemberValue, ...]) -> Comparison:
-        """Return a comparison of the records up to ``revision``."""
-        return cls(kind="records", up_to=revision, what=f"the records up to revision {revision}", stands=stands)
-
-    @classmethod
-    def revisions(cls, index: int, stands: tuple[MemberValue, ...]) -> Comparison:
-        """Return a comparison of the revisions after entry ``index``."""
-        return cls(kind="revision", up_to=index, what=f"the revision after entry {index}", stands=stands)
-
-    @property
-    def of_records(self) -> bool:
-        """Whether this is a comparison of records rather than revisions."""
-        return self.kind == "records"
-
-    @property
-    def records_up_to(self) -> int:
-        """The revision up to which records were compared, or 0 if this is not a comparison of records."""
-        return self.up_to if self.of_records else 0
-
-    @property
-    def agreed(self) -> bool:
-        """Whether all compared members have the same value."""
-        return len({result.value for result in self.stands}) == 1
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Fork:
-    """A point at which WALs with the same cluster ID have different contents for the same index and term.
-
-    ``index`` is the first entry known to differ. Each item of ``groups`` names members that agree with each other.
-    """
-
-    index: int
-    term: int
-    groups: tuple[tuple[str, ...], ...]
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
 class WalSlice:
     """The entries from ``first`` to ``last``, inclusive, that a merged WAL takes from one member.
 
@@ -409,54 +358,6 @@ class MergedLog:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class ProcessEvidence:
-    """The processes that have a member's files open. ``pids`` is empty if there are none."""
-
-    pids: tuple[int, ...]
-    commands: tuple[str, ...]
-    ports: tuple[int, ...]
-    locked: bool
-
-    @property
-    def running(self) -> bool:
-        """Whether any process has the member's files open."""
-        return bool(self.pids)
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class DiskLayout:
-    """A member's directories, with symlinks resolved, and the work directories where a run sets files aside.
-
-    - ``snap_dir``: the directory of the db and the .snap files. It is empty in runs started by an earlier version.
-    - ``work``, ``snap_work``, ``wal_work``: the work directories for ``data_dir``, ``snap_dir`` and ``wal_dir``. Each
-      is on the same file system as its counterpart, so that files can be set aside by renaming.
-    - ``wal_apart``: whether the WAL directory is somewhere other than next to ``snap_dir``. It is then set aside
-      separately.
-    - ``wal_inside``: whether such a separate WAL directory is still under the data dir.
-    - ``wal_fixed``: whether the WAL directory is a symlink or a mount point.
-    - ``used``, ``free``, ``wal_free``: disk space in bytes.
-    - ``obstacle``, ``remedy``: why the files cannot be moved and how to fix that, or empty if they can be moved.
-    - ``read_only``: whether the location is read-only, even for etcd.
-    """
-
-    data_dir: str
-    wal_dir: str
-    work: str
-    wal_work: str
-    wal_apart: bool
-    wal_inside: bool = False
-    used: int
-    free: int
-    wal_free: int
-    snap_dir: str = ""
-    snap_work: str = ""
-    obstacle: str = ""
-    remedy: str = ""
-    read_only: bool = False
-    wal_fixed: bool = False
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
 class LiveEvidence:
     """The status reported by a running member.
 
@@ -484,21 +385,6 @@ class LiveEvidence:
     next_at: str = ""
     denied: str = ""
     """The authentication error, if the member denied the status or hash request."""
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Certificate:
-    """A TLS certificate file, valid for ``names`` from ``not_before`` to ``not_after`` (seconds since the Unix epoch).
-
-    ``fault`` is the error message if the file could not be read.
-    """
-
-    path: str
-    subject: str = ""
-    not_before: float = 0.0
-    not_after: float = 0.0
-    names: tuple[str, ...] = ()
-    fault: str = ""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -595,54 +481,6 @@ class MemberEvidence:
     def binaries(self) -> Binaries | None:
         """The etcd binaries for this member, or None if none were found."""
         return known(self.tools)
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Service:
-    """A systemd unit of a Kubernetes component on a host.
-
-    - ``wanted``: whether it was running or enabled at boot before it was fenced.
-    - ``fences``: the runs that prevent it from starting. ``fenced_by`` is the first of them.
-    """
-
-    unit: str
-    active: str
-    wanted: bool
-    fenced_by: str = ""
-    fences: tuple[str, ...] = ()
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class HostEvidence:
-    """The reachability, clock and Kubernetes components of one host.
-
-    - ``unreachable``: why the host cannot be reached, or empty if it can.
-    - ``fault``: why its services could not be listed although it responds.
-    - ``clock_ahead``: the seconds by which its clock is ahead of the operator's machine, accurate to the connection's
-      latency.
-    - ``python``: whether requorum's code can run on it. ``why_bare`` explains why an installed Python is unusable.
-    - ``pods``: the control plane's static pods, in the order in which they are stopped.
-    """
-
-    name: str
-    roles: tuple[str, ...]
-    unreachable: str = ""
-    fault: str = ""
-    clock_ahead: float = 0.0
-    address: Address = HERE
-    python: bool = True
-    why_bare: str = ""
-    services: tuple[Service, ...] = ()
-    pods: tuple[ControlPod, ...] = ()
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class OffHost:
-    """The inventory entry of a host that was not surveyed because the operator declared it powered off."""
-
-    name: str
-    address: str
-    member: str = ""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

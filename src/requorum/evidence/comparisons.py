@@ -1,0 +1,67 @@
+"""Data types for the results of comparing the members' dbs and WALs with each other."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+from requorum.evidence.codes import ComparisonKind
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class MemberValue:
+    """One member's value in a comparison, such as a digest of its records or a revision."""
+
+    member: str
+    value: str
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Comparison:
+    """A comparison of the members' data at one point of their shared timeline, where it should be identical.
+
+    - ``kind``: whether it compares the records up to revision ``up_to`` or the revision after entry ``up_to``.
+    - ``what``: a description of what was compared, for messages.
+    - ``stands``: the value of each member.
+    """
+
+    what: str
+    stands: tuple[MemberValue, ...]
+    kind: ComparisonKind = "not-compared"
+    up_to: int = 0
+
+    @classmethod
+    def records(cls, revision: int, stands: tuple[MemberValue, ...]) -> Comparison:
+        """Return a comparison of the records up to ``revision``."""
+        return cls(kind="records", up_to=revision, what=f"the records up to revision {revision}", stands=stands)
+
+    @classmethod
+    def revisions(cls, index: int, stands: tuple[MemberValue, ...]) -> Comparison:
+        """Return a comparison of the revisions after entry ``index``."""
+        return cls(kind="revision", up_to=index, what=f"the revision after entry {index}", stands=stands)
+
+    @property
+    def of_records(self) -> bool:
+        """Whether this is a comparison of records rather than revisions."""
+        return self.kind == "records"
+
+    @property
+    def records_up_to(self) -> int:
+        """The revision up to which records were compared, or 0 if this is not a comparison of records."""
+        return self.up_to if self.of_records else 0
+
+    @property
+    def agreed(self) -> bool:
+        """Whether all compared members have the same value."""
+        return len({result.value for result in self.stands}) == 1
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Fork:
+    """A point at which WALs with the same cluster ID have different contents for the same index and term.
+
+    ``index`` is the first entry known to differ. Each item of ``groups`` names members that agree with each other.
+    """
+
+    index: int
+    term: int
+    groups: tuple[tuple[str, ...], ...]

@@ -1,0 +1,119 @@
+"""Data types that describe a host: its processes, directories, TLS certificates and Kubernetes components."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+from requorum.deployments.staticpod.values import ControlPod
+from requorum.hosts.ssh.address import HERE, Address
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ProcessEvidence:
+    """The processes that have a member's files open. ``pids`` is empty if there are none."""
+
+    pids: tuple[int, ...]
+    commands: tuple[str, ...]
+    ports: tuple[int, ...]
+    locked: bool
+
+    @property
+    def running(self) -> bool:
+        """Whether any process has the member's files open."""
+        return bool(self.pids)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class DiskLayout:
+    """A member's directories, with symlinks resolved, and the work directories where a run sets files aside.
+
+    - ``snap_dir``: the directory of the db and the .snap files. It is empty in runs started by an earlier version.
+    - ``work``, ``snap_work``, ``wal_work``: the work directories for ``data_dir``, ``snap_dir`` and ``wal_dir``. Each
+      is on the same file system as its counterpart, so that files can be set aside by renaming.
+    - ``wal_apart``: whether the WAL directory is somewhere other than next to ``snap_dir``. It is then set aside
+      separately.
+    - ``wal_inside``: whether such a separate WAL directory is still under the data dir.
+    - ``wal_fixed``: whether the WAL directory is a symlink or a mount point.
+    - ``used``, ``free``, ``wal_free``: disk space in bytes.
+    - ``obstacle``, ``remedy``: why the files cannot be moved and how to fix that, or empty if they can be moved.
+    - ``read_only``: whether the location is read-only, even for etcd.
+    """
+
+    data_dir: str
+    wal_dir: str
+    work: str
+    wal_work: str
+    wal_apart: bool
+    wal_inside: bool = False
+    used: int
+    free: int
+    wal_free: int
+    snap_dir: str = ""
+    snap_work: str = ""
+    obstacle: str = ""
+    remedy: str = ""
+    read_only: bool = False
+    wal_fixed: bool = False
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Certificate:
+    """A TLS certificate file, valid for ``names`` from ``not_before`` to ``not_after`` (seconds since the Unix epoch).
+
+    ``fault`` is the error message if the file could not be read.
+    """
+
+    path: str
+    subject: str = ""
+    not_before: float = 0.0
+    not_after: float = 0.0
+    names: tuple[str, ...] = ()
+    fault: str = ""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Service:
+    """A systemd unit of a Kubernetes component on a host.
+
+    - ``wanted``: whether it was running or enabled at boot before it was fenced.
+    - ``fences``: the runs that prevent it from starting. ``fenced_by`` is the first of them.
+    """
+
+    unit: str
+    active: str
+    wanted: bool
+    fenced_by: str = ""
+    fences: tuple[str, ...] = ()
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class HostEvidence:
+    """The reachability, clock and Kubernetes components of one host.
+
+    - ``unreachable``: why the host cannot be reached, or empty if it can.
+    - ``fault``: why its services could not be listed although it responds.
+    - ``clock_ahead``: the seconds by which its clock is ahead of the operator's machine, accurate to the connection's
+      latency.
+    - ``python``: whether requorum's code can run on it. ``why_bare`` explains why an installed Python is unusable.
+    - ``pods``: the control plane's static pods, in the order in which they are stopped.
+    """
+
+    name: str
+    roles: tuple[str, ...]
+    unreachable: str = ""
+    fault: str = ""
+    clock_ahead: float = 0.0
+    address: Address = HERE
+    python: bool = True
+    why_bare: str = ""
+    services: tuple[Service, ...] = ()
+    pods: tuple[ControlPod, ...] = ()
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class OffHost:
+    """The inventory entry of a host that was not surveyed because the operator declared it powered off."""
+
+    name: str
+    address: str
+    member: str = ""
