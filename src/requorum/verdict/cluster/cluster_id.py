@@ -63,7 +63,7 @@ def chosen_cluster(
         findings.append(Finding(code="other-cluster", level="danger", subject=name, text=text))
     if len(leading) > 1:
         ids = " and ".join(f"{cluster_id:x}" for cluster_id in leading)
-        reason = f"the disks are evenly split between different clusters ({ids})"
+        reason = f"the disks belong to different clusters, and {ids} are tied for the most disks"
         return leading[0], Reason("equal", reason), tuple(leading[1:])
     if ahead := _holds_more(survey, members, leading[0]):
         origin = f"cluster {cluster_of(ahead):x}" if cluster_of(ahead) else "no WAL, different members"

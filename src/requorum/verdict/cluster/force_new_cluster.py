@@ -40,7 +40,7 @@ def parting(member: MemberEvidence, others: Iterable[MemberEvidence]) -> ForcedS
         return None
     index, former_voters = forced(wal)
     if index:
-        removed = "the other voter" if len(former_voters) == 2 else f"all {len(former_voters) - 1} other voters at once"
+        removed = "the other voter" if len(former_voters) == 2 else f"the other {len(former_voters) - 1} voters at once"
         return ForcedSplit(
             before=former_voters, how=f"removed {removed} at entry {index}, as `--force-new-cluster` does", index=index
         )
