@@ -1,1 +1,1 @@
-"""The steps that carry a verdict out, as plain values, with barriers between phases. Pure."""
+"""Turn a verdict into a plan of phases and steps. This package works on plain values and does no I/O."""

@@ -8,16 +8,18 @@ from requorum.verdict.model import Source
 
 RESTART_CLIENTS = Reason(
     code="restart-clients",
-    text="authentication is enabled: once the restored cluster serves, restart every client that logs in with a password, "
-    "because requests with an old token can hang",
+    text="authentication is enabled; once the restored cluster is serving, restart every client that logs in "
+    "with a password, because requests with an old token can hang",
 )
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class UserStore:
-    """The db whose users the cluster starts with. ``host`` is empty for this machine, and ``path`` if there is no db.
+    """The db that contains the etcd users that the cluster will start with.
 
-    ``final``: no WAL entry after the db changes a user.
+    - ``host``: empty for the operator's machine.
+    - ``path``: empty if there is no db.
+    - ``final``: whether the db's users are current, meaning that no unapplied WAL entry changes a user.
     """
 
     enabled: bool
@@ -27,7 +29,7 @@ class UserStore:
 
 
 def user_store(survey: Survey, source: Source | None = None) -> UserStore:
-    """Return the users of a rebuild from ``source``, or else those of the most up-to-date member."""
+    """Return the user store for a rebuild from ``source``, or that of the most up-to-date member if it is None."""
     dbs = [
         (holder.host, holder.readable_db)
         for holders in (survey.members, survey.snapshots if source else ())
@@ -38,14 +40,14 @@ def user_store(survey: Survey, source: Source | None = None) -> UserStore:
     host, db = max(dbs, key=lambda pair: pair[1].applied_index) if dbs else ("", None)
     index = db.applied_index if db else 0
     replays = source is None or source.to_index > source.from_index
-    logs = [member.wal for member in survey.members if replays and member.wal]
+    wals = [member.wal for member in survey.members if replays and member.wal]
     # A merged WAL may reach further back than the entries that the survey has classified.
     merged = source is not None and source.kind == "merged log"
     enabled = (
         (db is not None and db.auth_enabled)
-        or any(log.auth_enabled_at > index for log in logs)
+        or any(wal.auth_enabled_at > index for wal in wals)
         or (merged and any(other.readable_db and other.readable_db.auth_enabled for other in survey.members))
         or (source is None and any(other.status and other.status.denied for other in survey.members))
     )
-    final = db is not None and not merged and all(log.users_changed_at <= index for log in logs)
+    final = db is not None and not merged and all(wal.users_changed_at <= index for wal in wals)
     return UserStore(enabled=enabled, host=host, path=db.path if db else "", final=final)

@@ -1,5 +1,4 @@
-"""What a member's configuration must say at its first start, for good and for that start alone, and whether starts are
-spaced."""
+"""Choose the permanent and temporary etcd settings for a member's first start, and whether to stagger starts."""
 
 from requorum.procedures.model import Plan, PlanMember
 
@@ -7,8 +6,10 @@ CORRUPT_CHECK = "experimental-initial-corrupt-check"
 
 
 def settings(plan: Plan, member: PlanMember) -> dict[str, str]:
-    """What a member's configuration must say before its first start, so that a dir wiped later refuses to start instead
-    of forming a new cluster."""
+    """Return the permanent settings to write before a member's first start.
+
+    If the data dir is wiped later, they make etcd refuse to start instead of bootstrapping a new cluster.
+    """
     if plan.kind == "replace member":
         return {"initial-cluster": plan.initial_cluster, "initial-cluster-state": "existing"}
     if plan.kind == "rebuild":
@@ -21,11 +22,13 @@ def settings(plan: Plan, member: PlanMember) -> dict[str, str]:
 
 
 def for_now(plan: Plan, member: PlanMember) -> dict[str, str]:
-    """Settings for the first start alone. After a rebuild from one identical file the initial corruption check proves
-    nothing that the sha256 did not, and members that start at the same instant wait 15 s for each other in it.
+    """Return the temporary settings that disable the initial corruption check for the first start after a rebuild.
 
-    From 3.6 on the check is a feature gate, and etcd does not start where a gate and the old variable say different
-    things: it is left alone there, and the starts are spaced.
+    The check is redundant then, because the members' dbs have the same SHA-256. It also makes members that start
+    simultaneously wait 15 s for each other.
+
+    Since etcd 3.6 the check is a feature gate, and etcd refuses to start if the gate and the old variable disagree. In
+    those versions the check stays enabled and the starts are staggered.
     """
     if not has_check(plan, member) or not member.deployment.takes_variables:
         return {}
@@ -40,10 +43,10 @@ def for_now(plan: Plan, member: PlanMember) -> dict[str, str]:
 
 
 def has_check(plan: Plan, member: PlanMember) -> bool:
-    """Whether a member would compare itself with the others at its start, after a rebuild."""
+    """Return whether the plan is a rebuild and the member has etcd's initial corruption check enabled."""
     return plan.kind == "rebuild" and member.config.corrupt_check
 
 
 def apart(plan: Plan) -> bool:
-    """Whether the starts must be spaced: some member compares itself with the others before it serves."""
+    """Return whether starts must be staggered because a member will run etcd's initial corruption check."""
     return any(member.config.corrupt_check and not for_now(plan, member) for member in plan.started)

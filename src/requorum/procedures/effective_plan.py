@@ -1,8 +1,8 @@
-"""The plan that is in force once the fenced disks were read again: what the last look decided, put into the plan. Pure.
+"""Update the approved plan with the result of the re-survey that follows fencing.
 
-Everything that a run says and does from there on (loss, proof, bump, warnings, who is started, the exit code) is taken from
-the last look, never from the survey that the plan was made from: an etcd that crashed in between, or a disk that fails, has
-changed what is true. The journal keeps the decision, so that a run which is taken up again goes by it too.
+An etcd crash or a failing disk can invalidate the first survey. The rest of the run therefore takes its loss, revision
+bump, warnings, member roles and exit code from the re-survey. The journal stores the decision, so a resumed run follows
+it too.
 """
 
 from dataclasses import dataclass, replace
@@ -14,12 +14,15 @@ from requorum.verdict.model import Finding, RolledBackWrites, Source
 from requorum.warning_codes import WarningCode
 
 _NOT_SEEN_AGAIN: tuple[WarningCode, ...] = ("control-plane-not-stopped", "unspecified")
-"""Warnings that stay in force although the last look does not repeat them. One without a code may be about anything."""
+"""Warnings that stay in the plan even if the re-survey does not repeat them.
+
+The re-survey does not visit control-plane hosts, and a warning without a code could be about anything.
+"""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Role:
-    """What becomes of a member, and why. ``rejoins`` as in the plan."""
+    """The role that the re-survey assigns to a member. The other fields are those of ``PlanMember``."""
 
     member: str
     role: MemberRole
@@ -29,7 +32,11 @@ class Role:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Decision:
-    """What the last look decided. ``weaker`` is what of it is less than the operator had agreed to before."""
+    """The plan fields that the re-survey decides.
+
+    - ``weaker``: the ways in which this decision is worse than the approved plan.
+    - ``witnesses``: the members whose dbs the built source must match.
+    """
 
     kind: PlanKind
     summary: str
@@ -57,7 +64,10 @@ class Decision:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class LastLook:
-    """What the last look came to. ``decision`` is None in a run of a version that wrote down source and revision alone."""
+    """The journaled result of the re-survey.
+
+    ``decision`` is None in journals of older releases, which recorded only the source and the revision.
+    """
 
     verdict: str = ""
     summary: str = ""
@@ -66,52 +76,52 @@ class LastLook:
     decision: Decision | None = None
 
 
-def decision(agreed: Plan, now: Plan, weaker: tuple[str, ...] = (), witnesses: tuple[str, ...] = ()) -> Decision:
-    """What a plan that was made just now decides for the run of the one that was agreed to.
+def decision(agreed: Plan, current: Plan, weaker: tuple[str, ...] = (), witnesses: tuple[str, ...] = ()) -> Decision:
+    """Return the decision that updates the ``approved`` plan to match the ``current`` plan from the re-survey.
 
-    ``witnesses`` are the members whose dbs must hold what the source holds. What could not be stopped is known from before
-    only: the last look is at the members alone.
+    ``witnesses`` are the members whose dbs the built source must match. Warnings about control-plane hosts are carried
+    over, because the re-survey visits only the members.
     """
-    kept = [reason for reason in reasons_of(agreed) if reason.code in _NOT_SEEN_AGAIN]
+    carried_over = [reason for reason in reasons_of(agreed) if reason.code in _NOT_SEEN_AGAIN]
     left_out = [member for member in agreed.members if member.role == "left out"]
     decided = Decision(
-        kind=now.kind,
-        summary=now.summary,
-        proof=now.proof,
-        source=now.source,
-        source_on=now.source_on,
-        token=now.token,
-        bump=now.bump,
-        least_revision=now.least_revision,
-        loss_at_most=now.loss_at_most,
-        rolled_back_writes=now.rolled_back_writes,
-        unproven=now.unproven,
-        first=now.first,
-        spares=now.spares,
-        highest=now.highest,
+        kind=current.kind,
+        summary=current.summary,
+        proof=current.proof,
+        source=current.source,
+        source_on=current.source_on,
+        token=current.token,
+        bump=current.bump,
+        least_revision=current.least_revision,
+        loss_at_most=current.loss_at_most,
+        rolled_back_writes=current.rolled_back_writes,
+        unproven=current.unproven,
+        first=current.first,
+        spares=current.spares,
+        highest=current.highest,
         roles=tuple(
             Role(member=member.name, role=member.role, why=member.why, rejoins=member.rejoins)
-            for member in (*now.members, *left_out)
+            for member in (*current.members, *left_out)
         ),
         warnings=(),
-        dangers=now.dangers or (),
-        danger_findings=now.danger_findings,
-        named=now.named,
+        dangers=current.dangers or (),
+        danger_findings=current.danger_findings,
+        named=current.named,
         weaker=weaker,
         witnesses=witnesses,
     )
-    return with_warnings(decided, merged(kept, reasons_of(now)))
+    return with_warnings(decided, merged(carried_over, reasons_of(current)))
 
 
-def in_force(agreed: Plan, seen: LastLook) -> Plan:
-    """The plan that was agreed to, as the last look leaves it: the steps up to that look stay what they were."""
-    if seen.decision is None:
-        return replace(agreed, source=seen.source or agreed.source, least_revision=seen.least_revision)
-    return decided_on(agreed, seen.decision)
+def in_force(agreed: Plan, resurvey: LastLook) -> Plan:
+    """Return the approved plan, updated with the re-survey's result. Phases up to the re-survey are unchanged."""
+    if resurvey.decision is None:
+        return replace(agreed, source=resurvey.source or agreed.source, least_revision=resurvey.least_revision)
+    return decided_on(agreed, resurvey.decision)
 
 
 def decided_on(agreed: Plan, decided: Decision) -> Plan:
-    """The same, by a decision."""
+    """Return the approved plan with the fields, member roles and remaining phases that the re-survey decided."""
     roles = {role.member: role for role in decided.roles}
     members = tuple(
         replace(member, role=roles[member.name].role, why=roles[member.name].why, rejoins=roles[member.name].rejoins)
@@ -144,20 +154,20 @@ def decided_on(agreed: Plan, decided: Decision) -> Plan:
     return replace(plan, phases=_phases(agreed, plan))
 
 
-def _phases(agreed: Plan, plan: Plan) -> tuple[Phase, ...]:
-    """The same steps where the same members do the same; else those that are new behind the last look."""
-    if _outline(agreed) == _outline(plan):
-        return agreed.phases
+def _phases(approved: Plan, plan: Plan) -> tuple[Phase, ...]:
+    """Return the phases of the updated plan. Those after the re-survey are regenerated if their inputs changed."""
+    if _outline(approved) == _outline(plan):
+        return approved.phases
     outline = recover.START if plan.kind == "start as is" else recover.REBUILD
-    if not any(phase.steps[0].kind == "pin images" for phase in agreed.phases):
-        # A plan of a version that did not pin: its journal knows the steps by their numbers.
+    if not any(phase.steps[0].kind == "pin images" for phase in approved.phases):
+        # Older releases did not pin images. Step IDs in the journal contain the phase number, which must not shift.
         outline = [phase for phase in outline if phase[2] is not recover.with_images]
-    made = recover.with_phases(plan, outline)
-    return (*agreed.phases[: _last_look(agreed)], *made.phases[_last_look(made) :])
+    regenerated = recover.with_phases(plan, outline)
+    return (*approved.phases[: _last_look(approved)], *regenerated.phases[_last_look(regenerated) :])
 
 
 def _outline(plan: Plan) -> tuple[object, ...]:
-    """What the steps of a plan depend on."""
+    """Return the plan fields that determine its steps."""
     return (
         plan.kind,
         plan.first,
@@ -167,13 +177,13 @@ def _outline(plan: Plan) -> tuple[object, ...]:
 
 
 def _last_look(plan: Plan) -> int:
-    """How many phases there are up to the one in which every disk is read again, that one included."""
+    """Return the number of phases up to and including the re-survey."""
     return next(
         (number for number, phase in enumerate(plan.phases, 1) if phase.steps[0].kind == "look again"), len(plan.phases)
     )
 
 
 def without_programs(agreed: Plan, plan: Plan) -> tuple[str, ...]:
-    """Members that are started now, and whose hosts were brought no programs, because they were not to be started."""
-    brought = {member.name for member in recover.bring(agreed)}
-    return tuple(member.name for member in recover.bring(plan) if member.name not in brought)
+    """Return the members that ``plan`` starts but that lack etcd binaries, because ``approved`` did not start them."""
+    supplied = {member.name for member in recover.bring(agreed)}
+    return tuple(member.name for member in recover.bring(plan) if member.name not in supplied)

@@ -1,4 +1,7 @@
-"""What a plan is made of: frozen, versioned, serialisable. A step is its kind and its member; all else is the plan's."""
+"""The immutable, serializable types that make up a plan.
+
+A step holds little more than its kind and its target. It reads all its parameters from the plan.
+"""
 
 from collections.abc import Collection
 from dataclasses import dataclass
@@ -51,6 +54,7 @@ StepKind = Literal[
     "uncordon",
     "wait for workloads",
 ]
+"""The kind of a step, as stored in plans and journals. The outlines in this package give each kind a readable title."""
 
 
 MemberRole = Literal["restore", "start", "leave fenced", "keep", "replace", "left out"]
@@ -61,8 +65,7 @@ PlanKind = Literal["start as is", "rebuild", "replace member", "shutdown", "star
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class PlanHost:
-    """A host in the plan, how it is reached, and what is stopped there, in the order in which it is: the control plane's
-    static pods, and units."""
+    """A host in a plan, with its address and the static pods and systemd units to stop on it, in stop order."""
 
     name: str
     roles: tuple[str, ...] = ("etcd",)
@@ -71,20 +74,26 @@ class PlanHost:
     pods: tuple[ControlPod, ...] = ()
 
     def running(self, programs: Collection[str]) -> tuple[list[Service], list[ControlPod]]:
-        """The units and the pods that run one of these programs."""
+        """Return the host's systemd units and static pods that run any of ``programs``."""
         units = [service for service in self.services if service.unit.removesuffix(".service") in programs]
         return units, [pod for pod in self.pods if pod.program in programs]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Power:
-    """What only a shutdown or a startup has. The first six are the operator's options: ``drain`` is its limit in seconds (0: no
-    node is drained), ``kubeconfig`` a file on the operator's machine. ``ready_seconds`` is how long nodes are
-    waited for, and then workloads. ``serial`` is that of the certificate that a shutdown writes, ``certificate``
-    what a startup is held against. ``not_stopped`` are hosts or members of which something runs, or may, that a
-    shutdown cannot stop; on the hosts in ``shared`` the etcd of another cluster runs on. ``cordoned`` are the nodes
-    that a startup owes their uncordoning, also where it passes over the certificate. ``etcd_only``: a startup leaves Kubernetes
-    alone, for the main cluster, on which that stands, is not back yet."""
+    """The plan fields that only a shutdown or a startup uses.
+
+    - ``drain``: the timeout for draining nodes, in seconds, or 0 to drain none.
+    - ``hold``, ``poweroff``, ``suspend``, ``force``: the command-line options of the same names.
+    - ``kubeconfig``: a path on the operator's machine.
+    - ``ready_seconds``: how long to wait for the nodes, and then for the workloads.
+    - ``not_stopped``: hosts or members that may be running something that the shutdown cannot stop.
+    - ``shared``: hosts on which another cluster's etcd keeps running.
+    - ``cordoned``: the nodes that a startup must uncordon, even if it ignores the shutdown record.
+    - ``etcd_only``: whether a startup skips Kubernetes because the main etcd cluster is not up yet.
+    - ``serial``: the serial number of the shutdown record to write.
+    - ``certificate``: the shutdown record that a startup is checked against.
+    """
 
     drain: float = 0.0
     hold: bool = False
@@ -106,13 +115,16 @@ class Power:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class PlanMember:
-    """One member in the plan. ``role``: restored from the source, started as it is, left fenced, running on, replaced, or left
-    out, because its host was gone when the run went on.
+    """An etcd member in a plan.
 
-    ``tools`` are etcd's programs on its host; ``bring_tools``: they are not there yet, and are brought along. ``moved``: the
-    cluster knows it at other peer URLs, and is told those that it has now if it does not join without that. ``rejoins`` is the
-    id of a member that is left fenced because its disk is damaged, and joins anew once the others serve (0: it does not).
-    ``member_id`` is its ID when the plan was made (0: not known). ``stopped``: its etcd was seen not to run then.
+    - ``role``: what the run does with the member. ``restore`` rebuilds it from the source, ``start`` starts it as is,
+      and ``keep`` leaves it running. ``left out`` means that the run was resumed without its host.
+    - ``tools``: the etcd binaries on its host.
+    - ``bring_tools``: whether the run must first copy those binaries to the host.
+    - ``moved``: whether the cluster lists outdated peer URLs for it. They are updated if it cannot join otherwise.
+    - ``rejoins``: its member ID if it has a damaged disk and will rejoin empty once the others are serving, else 0.
+    - ``member_id``: its ID at planning time, or 0 if unknown.
+    - ``stopped``: whether its etcd was known to be stopped at planning time.
     """
 
     name: str
@@ -132,14 +144,16 @@ class PlanMember:
 
     @property
     def pod_image(self) -> str:
-        """The image that kubelet runs its etcd from; empty where kubelet does not."""
+        """The image of the member's static pod, or an empty string if kubelet does not run the member."""
         return self.deployment.image if "kubelet.service" in self.deployment.units else ""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Step:
-    """One step: of a member, of a host (``host``), or of the cluster where both are empty. ``commands`` are what a person would
-    type there, in a plan that is shown or saved."""
+    """One action on a ``member``, on a ``host``, or on the whole cluster if both are empty.
+
+    ``commands`` are the equivalent shell commands. They are filled in when a plan is displayed or saved.
+    """
 
     id: str
     kind: StepKind
@@ -149,13 +163,13 @@ class Step:
 
     @property
     def who(self) -> str:
-        """Whom it is about."""
+        """The name of the member or host that the step acts on, or an empty string for the whole cluster."""
         return self.member or self.host
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Phase:
-    """Steps that run at the same time; none of the next phase begins before all of these are done."""
+    """A group of steps that run in parallel and must all finish before the next phase. ``title`` is for display only."""
 
     title: str
     steps: tuple[Step, ...]
@@ -163,9 +177,9 @@ class Phase:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class PlanHook:
-    """An after-recovery hook, for display only: what runs is read from the inventory. ``seconds`` is its timeout.
+    """An after-recovery hook, for display only. The command that actually runs is read from the inventory.
 
-    ``command`` is empty in the plan that a run stores.
+    ``seconds`` is the hook's timeout. ``command`` is empty in the copy of the plan that a run stores.
     """
 
     name: str
@@ -176,28 +190,30 @@ class PlanHook:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Plan:
-    """Everything a run needs to know. ``run`` names it; ``token`` is the fresh cluster token of a rebuild.
+    """The complete input of a run.
 
-    ``least_revision`` is where the cluster must stand at the end; ``warnings`` make a finished run end with exit 3.
-    A replacement removes the member with the id ``replaces`` (0: it is none any more) and starts the new one with
-    ``joins`` as its initial cluster. ``source_on`` is the member on whose host the source is built, ``first`` are the
-    members that a start as is begins with. ``spares`` can take the place of one of those whose host is lost, as long as one of
-    ``highest``, which hold the highest log, is among them.
-
-    ``only_read`` are members in whose place nothing is done, whatever their role: what their disks hold counts.
-
-    ``named``: the operator named the source, so a disagreement with other disks is known. ``unproven`` says why there may
-    have been acknowledged writes that no disk shows; empty when there were none. ``dangers`` are the survey's findings of
-    danger when the plan was made; None in a plan of a version that did not write them down. ``seen_revision`` is one that
-    the operator knows to have been served. ``full``: a db has used up its quota, so room is made before the end.
-
-    ``lost`` names a member that a replacement only removes, because kubeadm adds its successor: none is ``replaced`` then.
-
-    ``warning_reasons`` and ``danger_findings`` give the code and the subject of each of ``warnings`` and ``dangers``.
-    ``earlier_runs`` are the runs that the members kept when the plan was made.
-
-    ``without_python`` are the hosts whose dbs and WALs a recovery copies to the operator's machine, to read them there.
-    ``rolled_back_writes`` stay out of service, in addition to ``loss_at_most``.
+    - ``run``, ``made``: the run ID and the time of the survey.
+    - ``proof``: the reasoning for the verdict.
+    - ``source_on``: the member on whose host the source is built.
+    - ``token``: the new cluster token of a rebuild.
+    - ``least_revision``: the minimum revision that the cluster must have at the end.
+    - ``first``: the members that a start as is starts first.
+    - ``highest``: the members with the most up-to-date WAL.
+    - ``spares``: substitutes for ``first`` members whose hosts are lost. One of ``highest`` must still start first.
+    - ``warnings``: if there are any, a finished run exits with code 3.
+    - ``dangers``: the survey's danger-level findings, or None if an older release did not record them.
+    - ``warning_reasons``, ``danger_findings``: the code and subject of each warning and each danger.
+    - ``replaces``: the ID of the member that a replacement removes, or 0 if the cluster no longer lists it.
+    - ``joins``: the ``initial-cluster`` value for the new member of a replacement.
+    - ``lost``: the member that a replacement removes without adding one, because kubeadm adds the successor.
+    - ``named``: whether the operator chose the source, and so knows that other disks may disagree with it.
+    - ``unproven``: why there may be acknowledged writes that no disk shows, or empty if there are none.
+    - ``seen_revision``: a revision that the operator knows was served.
+    - ``only_read``: members whose disks count as evidence but which the run never touches, whatever their role.
+    - ``full``: whether a db has reached its quota, so that the run must free space.
+    - ``earlier_runs``: the runs that still had files on the members at planning time.
+    - ``without_python``: the hosts whose dbs and WALs are copied to the operator's machine to be read.
+    - ``rolled_back_writes``: writes that a rollback set aside and that stay unavailable, on top of ``loss_at_most``.
     """
 
     schema: Literal["requorum/Plan/v1"] = "requorum/Plan/v1"
@@ -242,49 +258,49 @@ class Plan:
     spares: tuple[str, ...] = ()
     highest: tuple[str, ...] = ()
     auth_enabled: bool = False
-    """Whether the cluster that serves at the end has authentication enabled. A plan holds no credentials."""
+    """Whether the resulting cluster has authentication enabled. A plan never contains credentials."""
 
     @property
     def switches(self) -> bool:
-        """Whether it only switches the cluster off or on: no data is moved, and no configuration changed."""
+        """Whether the plan is a shutdown or a startup. Neither moves data or changes configuration."""
         return self.kind in ("shutdown", "startup")
 
     @property
     def adds_member(self) -> bool:
-        """Whether there is a member that is :attr:`replaced`."""
+        """Whether the plan adds a replacement member. :attr:`replaced` is valid only if it does."""
         return self.kind == "replace member" and not self.lost
 
     @property
     def replaced(self) -> PlanMember:
-        """The member that is replaced."""
-        if new := next((member for member in self.members if member.role == "replace"), None):
-            return new
-        # Its host was left out once it voted: only its data is set aside in a replacement.
+        """The member that the plan replaces."""
+        if replacement := next((member for member in self.members if member.role == "replace"), None):
+            return replacement
+        # Its role became "left out" after its promotion. It is still the only member whose data is set aside.
         return next(
             self.member(step.member) for phase in self.phases for step in phase.steps if step.kind == "set aside"
         )
 
     @property
     def speaker(self) -> PlanMember:
-        """The member that is asked about the cluster as a whole: one that runs on, else the first that is started."""
+        """The member that receives cluster-wide requests, preferably one that keeps running throughout the run."""
         return next((member for member in self.members if member.role == "keep"), self.started[0])
 
     def host(self, name: str) -> PlanHost:
-        """A host by name."""
+        """Return the host called ``name``, or a default local host if the plan does not list it."""
         return next((host for host in self.hosts if host.name == name), PlanHost(name=name))
 
     def member(self, name: str) -> PlanMember:
-        """A member by name."""
+        """Return the member called ``name``, which may be one of ``only_read``."""
         return next(member for member in (*self.members, *self.only_read) if member.name == name)
 
     @property
     def started(self) -> tuple[PlanMember, ...]:
-        """The members that run in the end."""
+        """The members that are running when the run ends."""
         return tuple(member for member in self.members if member.role not in ("leave fenced", "left out"))
 
     @property
     def initial_cluster(self) -> str:
-        """``name=url`` of every member, as etcd's flag wants it."""
+        """The value for etcd's ``--initial-cluster`` flag."""
         if self.joins:
             return self.joins
         members = [member for member in self.members if member.role != "leave fenced"]
@@ -292,19 +308,19 @@ class Plan:
 
 
 def host_of(plan: Plan, step: Step) -> str:
-    """The host that a step acts on; empty for the cluster."""
+    """Return the name of the host that a step acts on, or an empty string for a cluster-wide step."""
     return plan.member(step.member).host if step.member else step.host
 
 
 def target_of(plan: Plan, step: Step) -> PlanMember | PlanHost | None:
-    """The member or the host that a step is about; None for the cluster."""
+    """Return the member or host that a step acts on, or None for a cluster-wide step."""
     if step.host:
         return plan.host(step.host)
     return plan.member(step.member) if step.member else None
 
 
 def images_of(plan: Plan, host: PlanHost) -> tuple[str, ...]:
-    """The images of the static pods that a run fences on a host."""
+    """Return the images of the static pods that the run fences on ``host``."""
     fenced = [member for member in plan.members if member.host == host.name and member.role != "keep"]
     pods = () if plan.kind == "replace member" else host.pods
     names = (*(member.pod_image for member in fenced), *(image for pod in pods for image in pod.images))
@@ -312,24 +328,29 @@ def images_of(plan: Plan, host: PlanHost) -> tuple[str, ...]:
 
 
 def work_of(member: PlanMember, run: str) -> str:
-    """The folder, on the data dir's file system, that holds what a run keeps for a member."""
+    """Return the run's work directory on the file system of the member's data dir."""
     return f"{member.place.work}/{run}"
 
 
 def snap_work_of(member: PlanMember, run: str) -> str:
-    """The same on the file system of the db."""
+    """Return the run's work directory on the file system of the member's db."""
     return f"{member.place.snap_work or member.place.work}/{run}"
 
 
 def wal_work_of(member: PlanMember, run: str) -> str:
-    """The same on the WAL dir's file system."""
+    """Return the run's work directory on the file system of the member's WAL."""
     return f"{member.place.wal_work}/{run}"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Part:
-    """One of the two folders that hold a member's files (``log``: its WAL dir), and the one in which a run keeps files out of it,
-    or for it, below its folder ``work``."""
+    """A member's WAL dir or snap dir, paired with its counterpart in a run's work directory.
+
+    - ``directory``: the directory that etcd uses.
+    - ``kept``: where the run stores files that it moves out of ``directory`` or stages for it.
+    - ``work``: the work directory that contains ``kept``.
+    - ``is_wal``: True for the WAL dir, False for the snap dir.
+    """
 
     folder: str
     kept: str
@@ -338,18 +359,24 @@ class Part:
 
 
 def parts_of(member: PlanMember, run: str, name: str) -> tuple[Part, Part]:
-    """A member's log and its db, and where a run keeps them under a ``name``: old, new, copy or rolled-back."""
-    place, work, wal_work = member.place, snap_work_of(member, run), wal_work_of(member, run)
+    """Return the member's WAL dir and snap dir, each with its counterpart in the run's work directory.
+
+    ``name`` selects the counterpart: ``old``, ``new``, ``copy`` or ``rolled-back``.
+    """
+    layout, work, wal_work = member.place, snap_work_of(member, run), wal_work_of(member, run)
     tree = f"{work}/{name}"
-    wal = f"{wal_work}/{name}-wal" if place.wal_apart else f"{tree}/member/wal"
-    snap_dir = place.snap_dir or f"{place.data_dir}/member/snap"
+    wal = f"{wal_work}/{name}-wal" if layout.wal_apart else f"{tree}/member/wal"
+    snap_dir = layout.snap_dir or f"{layout.data_dir}/member/snap"
     return (
-        Part(folder=place.wal_dir, kept=wal, work=wal_work, log=True),
+        Part(folder=layout.wal_dir, kept=wal, work=wal_work, log=True),
         Part(folder=snap_dir, kept=f"{tree}/member/snap", work=work, log=False),
     )
 
 
 def trees_of(member: PlanMember, run: str, name: str) -> tuple[tuple[str, str], ...]:
-    """The same as whole trees, each with the dir that it stands for: one for the data dir, one for a WAL dir that lies apart."""
+    """Return the trees that a run stores under ``name``, as (stored tree, original directory) pairs.
+
+    There is one pair for the data dir, and a second if the WAL dir is separate.
+    """
     data = (f"{snap_work_of(member, run)}/{name}", member.place.data_dir)
     return (data, (f"{wal_work_of(member, run)}/{name}-wal", member.place.wal_dir))[: 1 + member.place.wal_apart]

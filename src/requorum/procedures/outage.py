@@ -1,4 +1,4 @@
-"""What a recovery stops, and for about how long. Pure."""
+"""Describe which services a recovery stops, and estimate for how long."""
 
 from collections.abc import Sequence
 
@@ -6,50 +6,58 @@ from requorum.procedures.model import Plan, PlanMember
 from requorum.verdict.explain.summary import duration
 
 FIXED_SECONDS, POD_SECONDS, BYTES_A_SECOND = 15, 30, 25e6
-"""Rounded up from ``./dev bench lab``: what every recovery takes, what kubelet adds, and how fast it gets through the data."""
+"""A recovery's fixed time, extra time for static pods, and throughput. Conservative figures from ``./dev bench lab``."""
 
 
 def seconds(members: Sequence[PlanMember]) -> int:
-    """An estimate of a recovery's time, without the operator's own."""
-    data = max((member.place.used for member in members), default=0)
-    return round(FIXED_SECONDS + POD_SECONDS * any(member.pod_image for member in members) + data / BYTES_A_SECOND)
+    """Estimate the duration of a recovery in seconds, excluding time spent at prompts."""
+    data_bytes = max((member.place.used for member in members), default=0)
+    return round(
+        FIXED_SECONDS + POD_SECONDS * any(member.pod_image for member in members) + data_bytes / BYTES_A_SECOND
+    )
 
 
 def announcement(plan: Plan) -> str:
-    """What the operator is told before anything is stopped or fenced, in lines."""
+    """Return the notice that the operator confirms before anything is stopped or fenced."""
     to_stop: dict[str, list[str]] = {}
     to_fence: dict[str, list[str]] = {}
     for name in dict.fromkeys([*(member.host for member in plan.members), *(host.name for host in plan.hosts)]):
-        programs = _programs(plan, name)
-        for hosts, wanted in ((to_stop, True), (to_fence, False)):
-            if some := [program for program, may_run in programs.items() if may_run == wanted]:
-                hosts.setdefault(", ".join(some), []).append(name)
+        services = _programs(plan, name)
+        for hosts, running in ((to_stop, True), (to_fence, False)):
+            if matching := [program for program, may_run in services.items() if may_run == running]:
+                hosts.setdefault(", ".join(matching), []).append(name)
     lines = []
     if to_stop:
-        lines += [f"To recover {plan.cluster}, this is stopped if it runs, and kept from starting:", *_by_host(to_stop)]
+        lines += [
+            f"To recover {plan.cluster}, requorum will stop these services and keep them from restarting:",
+            *_by_host(to_stop),
+        ]
     if to_fence:
-        first = "This is" if to_stop else f"To recover {plan.cluster}, nothing has to be stopped. This is"
-        lines += [f"{first} down already, and is kept from starting:", *_by_host(to_fence)]
+        intro = "" if to_stop else f"Nothing needs to be stopped to recover {plan.cluster}. "
+        lines += [f"{intro}These services are already down and will be kept from starting:", *_by_host(to_fence)]
     return "\n".join(
         [
             *lines,
-            f"That takes about {duration(seconds(plan.members))}, plus the time that you take to answer.",
-            "No data is moved yet: you are asked again before that.",
+            f"The recovery takes about {duration(seconds(plan.members))}, plus the time you spend at prompts.",
+            "You will be asked again before any data is moved.",
         ]
     )
 
 
 def _programs(plan: Plan, name: str) -> dict[str, bool]:
-    """Return what a recovery fences on a host, and whether each may be running. Pods outlive their kubelet."""
+    """Map each service that a recovery fences on a host to whether it may be running.
+
+    An unfenced static pod always counts as running, because pods keep running when kubelet stops.
+    """
     host = plan.host(name)
-    programs = {pod.program: not pod.fenced_by for pod in host.pods}
-    programs |= {
+    services = {pod.program: not pod.fenced_by for pod in host.pods}
+    services |= {
         unit.unit.removesuffix(".service"): unit.active not in ("inactive", "failed") for unit in host.services
     }
     if members := [member for member in plan.members if member.host == name]:
-        programs["etcd"] = not all(member.stopped for member in members)
-    return programs
+        services["etcd"] = not all(member.stopped for member in members)
+    return services
 
 
 def _by_host(hosts: dict[str, list[str]]) -> list[str]:
-    return [f"  on {', '.join(names)}: {programs}" for programs, names in hosts.items()]
+    return [f"  on {', '.join(names)}: {services}" for services, names in hosts.items()]

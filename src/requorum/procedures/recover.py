@@ -1,4 +1,4 @@
-"""From a verdict to a plan. The order of the phases is the promise: nothing destructive before everything is known."""
+"""Plan a recovery, which either starts the members as is or rebuilds them from a source."""
 
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import replace
@@ -27,8 +27,8 @@ from requorum.verdict.loss.quorum_proof import start_loss
 from requorum.verdict.model import Source, Verdict
 
 FULL = (
-    "a db has used up its quota, and etcd refuses every write: once the members serve, their history is compacted, the dbs are "
-    "defragmented, and where that is not enough the quota is raised"
+    "a db has reached its quota, so etcd rejects all writes; once the members are serving, requorum compacts "
+    "and defragments their dbs, and raises the quota if that is not enough"
 )
 
 
@@ -45,14 +45,15 @@ def make_plan(
     named: bool | None = None,
     held: str = "",
 ) -> Plan:
-    """The plan for a verdict, from its best source unless another is named. In the place of members ``without`` which it is to
-    be carried out nothing is done; what their disks hold counts.
+    """Return the recovery plan for a verdict.
 
-    ``named``: it was the operator who named the source (the default where there is one). Raises Refused when a safety gate
-    forbids it, NoSource when there is nothing to rebuild from.
+    - ``source_id``: the source to rebuild from, instead of following the verdict.
+    - ``named``: whether the operator chose that source. Defaults to True if ``source_id`` is given.
+    - ``without``: members that the run must not touch. Their disks still count as evidence.
+    - ``holding_run_id``: a partly rolled-back run whose fences this run has taken over. Members that a partial rollback
+      left fenced are always rebuilt, never started as is.
 
-    Members that a partial rollback holds are rebuilt, never started as they are. ``held`` names that rollback's run once this
-    run has taken its fences over.
+    Raises Refused if a safety check fails, and NoSource if there is nothing to rebuild from.
     """
     held = held or holding_run(member.deployment for member in survey.members)
     held = held if verdict.kind == model.START_AS_IS else ""
@@ -65,53 +66,47 @@ def make_plan(
         for member in survey.members
         if member.name in without
     )
-    off = _voters_off(survey, verdict)
+    unsurveyed = _voters_off(survey, verdict)
     survey = replace(survey, members=tuple(member for member in survey.members if member.name not in without))
-    plan = _made(survey, verdict, run, tools, powered_off, source_id, named, off)
+    plan = _made(survey, verdict, run, tools, powered_off, source_id, named, unsurveyed)
     if held:
         text = (
-            f"the members are rebuilt with a new cluster id, not started as they are: a member that the rollback of run "
-            f"{held} did not reach could otherwise join them with different data"
+            "the recovery rebuilds the members with a new cluster ID instead of starting them as is: otherwise "
+            f"a member that the rollback of run {held} did not reach could join them with different data"
         )
         plan = replace(plan, summary=f"rebuild from {source_id}")
         plan = add_warnings(plan, Reason(code="rebuilt-after-rollback", text=text))
-    left = tuple(
+    exclusions = tuple(
         Reason(
             code="member-excluded",
             subject=member.name,
-            text=f"{member.name} takes no part ({member.why}): once it is well again, "
-            f"requorum member replace {operand(member.name)} adds it",
+            text=f"{member.name} is excluded from the recovery ({member.why}); once it is repaired, run "
+            f"`requorum member replace {operand(member.name)}` to add it back",
         )
         for member in only_read
     )
-    return add_warnings(
-        replace(
-            plan,
-            only_read=only_read,
-            without_python=_without_python(survey, (*plan.members, *only_read)),
-        ),
-        *left,
-    )
+    plan = replace(plan, only_read=only_read, without_python=_without_python(survey, (*plan.members, *only_read)))
+    return add_warnings(plan, *exclusions)
 
 
 def _voters_off(survey: Survey, verdict: Verdict) -> dict[str, str]:
-    """Return the name to print for each voter that was not surveyed. An ID is the last choice: a rebuild changes it."""
+    """Map each unsurveyed voter to a display name. A member ID is the last resort, because a rebuild changes it."""
     if not verdict.unsurveyed:
         return {}
-    known = names.of_survey(survey)
-    return {voter: known.label(voter) for voter in verdict.unsurveyed}
+    cluster_names = names.of_survey(survey)
+    return {voter: cluster_names.label(voter) for voter in verdict.unsurveyed}
 
 
 def holding_run(deployments: Iterable[Deployment | Unknown]) -> str:
-    """Return the run whose partial rollback keeps one of these fenced, or an empty string."""
+    """Return the run whose partial rollback left any of ``deployments`` fenced, or an empty string."""
     runs = (held_by(deployment.fenced_by) for deployment in deployments if not isinstance(deployment, Unknown))
     return next(filter(None, runs), "")
 
 
 def _without_python(survey: Survey, members: Sequence[PlanMember]) -> tuple[str, ...]:
-    """Return the hosts without Python that hold a member or a snapshot."""
-    holding = {member.host for member in members} | {snapshot.host for snapshot in survey.snapshots}
-    return tuple(host.name for host in survey.hosts if not host.python and host.name in holding)
+    """Return the hosts that have a member or a snapshot but no Python."""
+    data_hosts = {member.host for member in members} | {snapshot.host for snapshot in survey.snapshots}
+    return tuple(host.name for host in survey.hosts if not host.python and host.name in data_hosts)
 
 
 def _why_out(member: MemberEvidence) -> str:
@@ -126,35 +121,31 @@ def _made(
     powered_off: Sequence[str],
     source_id: str,
     named: bool | None,
-    off: Mapping[str, str],
+    unsurveyed: Mapping[str, str],
 ) -> Plan:
     if verdict.kind == model.START_AS_IS and not source_id:
-        return _start_plan(survey, verdict, run, tools, tuple(powered_off), off)
+        return _start_plan(survey, verdict, run, tools, tuple(powered_off), unsurveyed)
     source = gates.choose(survey, verdict, source_id, powered_off)
     gates.one_disk_each(survey)
-    plan = _rebuild_plan(survey, verdict, source, run, tools, tuple(powered_off), off)
+    plan = _rebuild_plan(survey, verdict, source, run, tools, tuple(powered_off), unsurveyed)
     if not (bool(source_id) if named is None else named):
         return plan
-    return with_warnings(
-        replace(
-            plan,
-            named=True,
-        ),
-        (*gates.chosen_against(verdict, source), *reasons_of(plan)),
-    )
+    return with_warnings(replace(plan, named=True), (*gates.chosen_against(verdict, source), *reasons_of(plan)))
 
 
-def _tools(evidence: MemberEvidence, survey: Survey, folder: str, run: str) -> Binaries:
-    """etcd's programs for a member: those on its host; where there are none, the folder that they are brought to."""
+def _tools(evidence: MemberEvidence, survey: Survey, directory: str, run: str) -> Binaries:
+    """Return the etcd binaries on the member's host or, if it has none, the paths at which the run supplies them."""
     if evidence.binaries and not evidence.binaries.in_container:
         return evidence.binaries
     assert evidence.layout
     version = versions.program_of(evidence, survey)
-    if folder and minor_of(version) == minor_of(survey.etcd_version):
-        version = survey.etcd_version  # those that the operator named are brought, not the image's
+    if directory and minor_of(version) == minor_of(survey.etcd_version):
+        version = survey.etcd_version  # the operator's binaries take precedence over the image's
     if evidence.name in _without_tools(survey):
-        folder = f"{evidence.layout.work}/{run}/tools"
-    return Binaries(etcd=f"{folder}/etcd", etcdctl=f"{folder}/etcdctl", etcdutl=f"{folder}/etcdutl", version=version)
+        directory = f"{evidence.layout.work}/{run}/tools"
+    return Binaries(
+        etcd=f"{directory}/etcd", etcdctl=f"{directory}/etcdctl", etcdutl=f"{directory}/etcdutl", version=version
+    )
 
 
 def _without_tools(survey: Survey) -> set[str]:
@@ -168,16 +159,16 @@ def _without_tools(survey: Survey) -> set[str]:
 
 
 def planned_member(evidence: MemberEvidence, role: str, why: str, survey: Survey, tools: str, run: str) -> PlanMember:
-    """Describe a member for a plan; raises Refused if the survey could not tell how it is set up."""
-    hint = "fix the cause, check with requorum survey, then rerun the command"
+    """Return the plan entry for a member. Raises Refused if the survey could not determine how it is set up."""
+    hint = "fix the cause, run `requorum survey` to check the fix, then rerun the command"
     if isinstance(evidence.config, Unknown):
-        text = f"{evidence.name}: its configuration cannot be read: {evidence.config.unknown}"
+        text = f"{evidence.name}: cannot read the etcd configuration: {evidence.config.unknown}"
         raise Refused(text, code="config-unknown", hint=hint)
     if isinstance(evidence.deployment, Unknown):
-        text = f"{evidence.name}: how it is started is not known: {evidence.deployment.unknown}"
+        text = f"{evidence.name}: cannot determine how etcd is deployed: {evidence.deployment.unknown}"
         raise Refused(text, code="deployment-unknown", hint=hint)
     if isinstance(evidence.place, Unknown):
-        text = f"{evidence.name}: its directories cannot be inspected: {evidence.place.unknown}"
+        text = f"{evidence.name}: cannot inspect etcd's directories: {evidence.place.unknown}"
         raise Refused(text, code="layout-unknown", hint=hint)
     return PlanMember(
         name=evidence.name,
@@ -196,21 +187,26 @@ def planned_member(evidence: MemberEvidence, role: str, why: str, survey: Survey
 
 
 def _was_running(evidence: MemberEvidence) -> bool:
-    """Whether etcd is to run again after a rollback; a crash loop is found between two tries as well."""
+    """Return whether a rollback should restart etcd. A crash-looping etcd counts as running, even between restarts."""
     if evidence.known_process and evidence.known_process.running:
         return True
     return evidence.known_deployment is not None and evidence.known_deployment.wanted
 
 
 def _start_plan(
-    survey: Survey, verdict: Verdict, run: str, tools: str, powered_off: tuple[str, ...], off: Mapping[str, str]
+    survey: Survey, verdict: Verdict, run: str, tools: str, powered_off: tuple[str, ...], unsurveyed: Mapping[str, str]
 ) -> Plan:
     assert verdict.start is not None
-    there = {member.name for member in survey.members}
-    left = {left.member: left.why for left in verdict.start.left_behind if left.member in there}
+    surveyed = {member.name for member in survey.members}
+    fenced = {entry.member: entry.why for entry in verdict.start.left_behind if entry.member in surveyed}
     members = tuple(
         planned_member(
-            member, "leave fenced" if member.name in left else "start", left.get(member.name, ""), survey, tools, run
+            member,
+            "leave fenced" if member.name in fenced else "start",
+            fenced.get(member.name, ""),
+            survey,
+            tools,
+            run,
         )
         for member in survey.members
     )
@@ -221,18 +217,19 @@ def _start_plan(
     )
     warnings = tuple(
         Reason(code="member-stays-fenced", subject=name, text=f"{name} stays fenced until it is replaced: {why}")
-        for name, why in left.items()
+        for name, why in fenced.items()
         if name not in rejoins
     )
     warnings += tuple(
         Reason(
             code="member-off",
             subject=voter,
-            text=f"{name} is off: replace it when it is back (requorum member replace {operand(name)})",
+            text=f"{name} is powered off; when its host is back, run `requorum member replace {operand(name)}` "
+            "to replace it",
         )
-        for voter, name in off.items()
+        for voter, name in unsurveyed.items()
     )
-    starting = [member for member in survey.members if member.name not in left]
+    starting = [member for member in survey.members if member.name not in fenced]
     warnings += _upgrades(survey, starting)
     unproven = verdict.basis.unproven if verdict.basis else ""
     warnings += unproven_warning(unproven)
@@ -259,27 +256,35 @@ def _upgrades(survey: Survey, members: Sequence[MemberEvidence]) -> tuple[Reason
     )
 
 
-def seen_warning(seen: int, revision: int) -> Reason:
-    """What a run ends with that does not come to a revision which the operator knows to have been served."""
+def seen_warning(seen_revision: int, revision: int) -> Reason:
+    """Return the warning for a recovery that ends at ``revision``, below a revision known to have been served."""
     return Reason(
         code="seen-revision-lost",
-        text=f"revision {seen} was served once, and this comes to revision {revision} only: {seen - revision} revisions that no "
-        f"surveyed disk shows are lost",
+        text=f"{seen_revision - revision} revisions are lost and are on no surveyed disk: the cluster once served "
+        f"revision {seen_revision}, but the recovery reaches only revision {revision}",
     )
 
 
 def unproven_warning(unproven: str) -> tuple[Reason, ...]:
-    """What a run ends with where nobody can know whether more was lost."""
+    """Return a warning that the loss is not proven, or no warning if the reason ``unproven`` is empty."""
     return (
-        (Reason(code="loss-unproven", text=f"that nothing else was lost is not proven: {unproven}"),)
+        (
+            Reason(
+                code="loss-unproven",
+                text=f"the reported loss is not proven, so more writes may have been lost: {unproven}",
+            ),
+        )
         if unproven
         else ()
     )
 
 
 def _least_revision(survey: Survey, source: Source, bump: int) -> int:
-    """The revision that a rebuilt cluster surely comes to. One that is raised is raised from the last record that is there: of a
-    db that was compacted at its very end that is of an earlier revision."""
+    """Return the minimum revision that the rebuilt cluster is guaranteed to reach.
+
+    A bump is added to the revision of the db's last record. That can be lower than the db's own revision if the db was
+    compacted at its latest revision.
+    """
     if not source.revision_exact:
         return bump
     if not bump:
@@ -290,7 +295,7 @@ def _least_revision(survey: Survey, source: Source, bump: int) -> int:
 
 
 def _lost_elsewhere(verdict: Verdict) -> tuple[Reason, ...]:
-    """What clients had written to another history than the one that goes on."""
+    """Return warnings for the writes that exist only on a timeline that the recovery discards."""
     return tuple(
         Reason(code="divergent-writes-lost", text=f"lost: {text}")
         for text in (verdict.basis.elsewhere if verdict.basis else ())
@@ -304,40 +309,42 @@ def _rebuild_plan(
     run: str,
     tools: str,
     powered_off: tuple[str, ...],
-    off: Mapping[str, str],
+    unsurveyed: Mapping[str, str],
 ) -> Plan:
     members = tuple(planned_member(member, "restore", "", survey, tools, run) for member in survey.members)
     warnings = [
         Reason(
             code="member-dropped",
             subject=voter,
-            text=f"{name} is off and no member of the rebuilt cluster: its old data cannot join it; when it is back, requorum "
-            f"member replace {operand(name)} adds it again",
+            text=f"{name} is powered off and is not part of the rebuilt cluster, which it cannot join with its "
+            f"old data; when its host is back, run `requorum member replace {operand(name)}` to add it",
         )
-        for voter, name in off.items()
+        for voter, name in unsurveyed.items()
     ]
     if keys := leftovers.v2_keys(survey):
-        warnings.append(Reason(code="v2-keys-dropped", text=f"{keys} are not carried over: no db holds them"))
+        warnings.append(
+            Reason(code="v2-keys-dropped", text=f"the rebuild drops {keys}, because v2 keys are not stored in the db")
+        )
     if auth_enabled := authentication.user_store(survey, source).enabled:
         warnings.append(authentication.RESTART_CLIENTS)
     bump = source.bump
     unproven = source.loss.unproven
     if not source.loss.known and not unproven:
-        unproven = source.loss.why[0] if source.loss.why else "the loss cannot be known"
+        unproven = source.loss.why[0] if source.loss.why else "the loss is unknown"
     warnings += unproven_warning(unproven)
     if source.loss.known and source.loss.at_most:
         warnings += _lost_elsewhere(verdict)
     if source.revision < survey.seen_revision:
         warnings.append(seen_warning(survey.seen_revision, source.revision))
-    bench = _bench_host(survey, members, source)
+    builder = _bench_host(survey, members, source)
     warnings += _upgrades(survey, survey.members)
-    if bump and not (survey.etcdutl_can_bump and bench.tools.can_bump):
+    if bump and not (survey.etcdutl_can_bump and builder.tools.can_bump):
         bump = 0
         warnings.append(
             Reason(
                 code="revision-not-bumped",
-                text=f"the revision is not raised with etcd {bench.tools.version} (from 3.5.10 on it is): restart every "
-                f"Kubernetes component, kubelets included, or their caches stay wrong",
+                text=f"etcd {builder.tools.version} cannot bump the revision (3.5.10 or later can); restart every "
+                "Kubernetes component, including the kubelets, or their caches will stay stale",
             )
         )
     plan = new_plan(survey, verdict, run, tools, members, powered_off)
@@ -345,7 +352,7 @@ def _rebuild_plan(
         plan,
         kind="rebuild",
         source=source,
-        source_on=bench.name,
+        source_on=builder.name,
         auth_enabled=auth_enabled,
         token=f"requorum-{run}",
         bump=bump,
@@ -353,7 +360,7 @@ def _rebuild_plan(
         loss_at_most=source.loss.at_most,
         rolled_back_writes=rolled_back.not_in(survey, source),
         unproven=unproven,
-        proof=(*plan.proof, f"its revision is raised by {bump}, so that no client is given one twice")
+        proof=(*plan.proof, f"the revision is bumped by {bump}, so that clients never see a revision reused")
         if bump
         else plan.proof,
     )
@@ -368,6 +375,7 @@ def new_plan(
     members: tuple[PlanMember, ...],
     powered_off: tuple[str, ...],
 ) -> Plan:
+    """Return a plan with the fields that all kinds of plan share. The caller sets the kind and adds the phases."""
     if not tools:
         _gate_programs(members, survey)
     cordoned = shutdown_record.left_cordoned(survey)
@@ -415,12 +423,12 @@ def new_plan(
 
 
 def _runs_kept(survey: Survey) -> tuple[str, ...]:
-    found = [member.leftovers for member in survey.members if member.leftovers]
-    return tuple(sorted({kept.run for one in found for kept in one.runs}))
+    scans = [member.leftovers for member in survey.members if member.leftovers]
+    return tuple(sorted({kept.run for scan in scans for kept in scan.runs}))
 
 
 def _is_full(member: MemberEvidence) -> bool:
-    """Whether a db has used up its quota. The alarm itself may stand in the log alone."""
+    """Return whether the member's db has reached its quota. The size is checked too: the alarm may be only in the WAL."""
     if member.readable_db is None:
         return False
     quota = member.known_config.quota if member.known_config else 0
@@ -428,70 +436,78 @@ def _is_full(member: MemberEvidence) -> bool:
 
 
 def _gate_programs(members: Sequence[PlanMember], survey: Survey) -> None:
-    """What is in an image only can be taken out with containerd only, and programs that hang or are nowhere can be brought to
-    nobody: better said before anything is stopped."""
+    """Raise Refused, before anything is stopped, if the run could not obtain working etcd binaries.
+
+    Binaries can be copied from another host or extracted from an image, but extraction requires containerd.
+    """
     if members and all(member.bring_tools and not member.deployment.image for member in members):
-        why = [
+        reasons = [
             f"{member.name}: {member.tools.unknown}" for member in survey.members if isinstance(member.tools, Unknown)
         ]
         raise Refused(
-            f"no host has programs of etcd that run: {'; '.join(why)}",
+            f"no host has working etcd binaries: {'; '.join(reasons)}",
             code="binaries-missing",
             changed="nothing was changed",
-            hint=f"bring those of etcd {survey.etcd_version} along: --etcd-dir DIR",
+            hint=f"supply the binaries of etcd {survey.etcd_version} with `--etcd-dir DIR`",
         )
     for member in members:
-        inside = member.deployment
-        if member.bring_tools and member.role != "leave fenced" and inside.image and inside.sealed_by:
+        deployment = member.deployment
+        if member.bring_tools and member.role != "leave fenced" and deployment.image and deployment.sealed_by:
             raise Refused(
-                f"{member.host}: etcd's programs are in the image {inside.image} alone, and requorum cannot take them out with "
-                f"the runtime at {inside.sealed_by}",
+                f"{member.host}: the etcd binaries exist only in the image {deployment.image}, and requorum cannot "
+                f"extract them with the container runtime at {deployment.sealed_by}",
                 code="binaries-missing",
-                hint=f"bring the programs of etcd {inside.version or 'of that version'} along: --etcd-dir DIR",
+                hint="supply etcd binaries of "
+                f"{f'version {deployment.version}' if deployment.version else 'the same version'} with "
+                "`--etcd-dir DIR`",
             )
 
 
 def _left_alone(survey: Survey) -> tuple[Reason, ...]:
-    """Hosts on which something that writes to etcd may run on, because it could not be stopped."""
-    silent = [
+    """Return a warning for each control-plane host whose components cannot be stopped and may keep writing to etcd."""
+    warnings = [
         Reason(
             code="control-plane-not-stopped",
             subject=host.name,
-            text=f"{host.name}: what runs there is not stopped ({host.unreachable or host.fault}): restart its kube-apiserver, "
-            f"controller-manager and scheduler once the cluster is back, or what they remember stays wrong",
+            text=f"{host.name}: cannot stop the control plane ({host.unreachable or host.fault}); once the "
+            "cluster is back, restart kube-apiserver, controller-manager and scheduler on this host, or "
+            "their caches will stay stale",
         )
         for host in survey.hosts
         if (host.unreachable or host.fault) and "control-plane" in host.roles
     ]
-    return tuple(silent)
+    return tuple(warnings)
 
 
 def _bench_host(survey: Survey, members: Sequence[PlanMember], source: Source) -> PlanMember:
-    """The member on whose host the source is opened: where it lies, or where most room is. A host with Python is preferred.
-    In the middle of an upgrade it takes the older programs: what the newer ones restore, the older ones cannot open."""
-    bare = {host.name for host in survey.hosts if not host.python}
-    data = versions.data_minor([member for member in survey.members if member.name == source.member])
+    """Choose the member on whose host the source is built.
+
+    Prefer a host with Python, then the host that has the source, then the most free space. During an upgrade, use the
+    data's minor version or else the oldest one, because older binaries cannot open a db that newer ones restored.
+    """
+    without_python = {host.name for host in survey.hosts if not host.python}
+    data_minor = versions.data_minor([member for member in survey.members if member.name == source.member])
     minors = {member.tools.minor for member in members}
-    minor = data if data and data in minors else min(minors, key=numbers)
-    fitting = [member for member in members if member.tools.minor == minor]
-    able = [member for member in fitting if member.host not in bare] or fitting
-    return next((member for member in able if member.name == source.member), _roomiest(able, source.host))
+    minor = data_minor if data_minor and data_minor in minors else min(minors, key=numbers)
+    compatible = [member for member in members if member.tools.minor == minor]
+    candidates = [member for member in compatible if member.host not in without_python] or compatible
+    return next((member for member in candidates if member.name == source.member), _roomiest(candidates, source.host))
 
 
 def _roomiest(members: Sequence[PlanMember], host: str) -> PlanMember:
-    """Where a snapshot is opened that no member owns: on the host where it lies, else where most room is."""
+    """Return the member on ``host`` if there is one, otherwise the member with the most free space."""
     return next(
         (member for member in members if member.host == host), max(members, key=lambda member: member.place.free)
     )
 
 
 def bring(plan: Plan) -> tuple[PlanMember, ...]:
-    """The members whose hosts lack etcd's programs."""
+    """Return the members that the plan starts or keeps running and whose hosts lack etcd binaries."""
     return tuple(member for member in plan.started if member.bring_tools)
 
 
 def with_images(plan: Plan) -> tuple[PlanHost, ...]:
-    """The hosts on which static pods are fenced."""
+    """Return the hosts on which the run fences static pods."""
     return tuple(host for host in plan.hosts if images_of(plan, host))
 
 
@@ -504,7 +520,7 @@ def _all(plan: Plan) -> tuple[PlanMember, ...]:
 
 
 def _together(plan: Plan) -> tuple[None, ...]:
-    """One step for all members but the one where the source lies; none where that is the only one."""
+    """Select one cluster-wide step if the plan starts several members, otherwise no step."""
     return (None,) if len(plan.started) > 1 else ()
 
 
@@ -529,11 +545,11 @@ def _source_host(plan: Plan) -> tuple[PlanMember, ...]:
 
 
 def with_phases(plan: Plan, outline: "Outline") -> Plan:
-    """The plan with the phases of an outline."""
+    """Return the plan with phases generated from ``outline``. Phases without steps are omitted."""
     phases: list[Phase] = []
-    for title, kind, who in outline:
+    for title, kind, select in outline:
         number = len(phases) + 1
-        targets: tuple[PlanMember | PlanHost | None, ...] = who(plan) if callable(who) else (None,)
+        targets: tuple[PlanMember | PlanHost | None, ...] = select(plan) if callable(select) else (None,)
         steps = tuple(
             Step(
                 id=f"{number:02}-{kind.replace(' ', '-')}" + (f"/{target.name}" if target else ""),
@@ -549,52 +565,55 @@ def with_phases(plan: Plan, outline: "Outline") -> Plan:
 
 
 Outline = Sequence[tuple[str, StepKind, object]]
-"""The phases of a plan: what each is called, the kind of its steps, and who has one."""
+"""A template for a plan's phases, as (title, step kind, selector) rows.
+
+The selector returns the members or hosts that get a step. None stands for a single cluster-wide step.
+"""
 
 START: Outline = [
     ("lock every member", "lock", _all),
-    ("pin the pods' images, so that kubelet does not delete them", "pin images", with_images),
-    ("stop what writes to etcd", "stop services", _hosts),
-    ("fence etcd, so that nothing can start it, and stop what runs", "fence", _all),
-    ("bring etcd's programs where they are missing", "bring tools", bring),
-    ("look again: read every disk in full, decide again", "look again", None),
-    ("copy logs and dbs aside", "copy aside", _starting),
-    ("preflight", "preflight", _starting),
-    ("the last question: nothing has been moved yet", "the operator's word", None),
-    ("configure a bare majority with the highest log: state existing, fence lifted", "configure", _first),
-    ("start it", "start", _first),
-    ("wait until it has a leader: nobody with a lower log can be elected", "wait for a leader", None),
-    ("configure the rest", "configure", _rest),
-    ("start the rest", "start", _rest),
-    ("prove", "prove", None),
-    ("save a snapshot of what was proven", "save snapshot", None),
-    ("bring the rest back", "start services", _hosts),
-    ("wait until the snapshot is whole", "finish snapshot", None),
-    ("give those back whose disks are damaged: set aside, and joined anew from the others", "join anew", _damaged),
+    ("pin the static pod images so that kubelet does not delete them", "pin images", with_images),
+    ("stop the services that write to etcd", "stop services", _hosts),
+    ("stop etcd and fence it so that it cannot restart", "fence", _all),
+    ("copy etcd binaries to the hosts that lack them", "bring tools", bring),
+    ("re-survey every disk in full and recheck the verdict", "look again", None),
+    ("back up the WALs and dbs", "copy aside", _starting),
+    ("run preflight checks", "preflight", _starting),
+    ("get final confirmation (no data has been moved yet)", "the operator's word", None),
+    ("configure and unfence a quorum with the most up-to-date WAL", "configure", _first),
+    ("start the initial quorum", "start", _first),
+    ("wait for the initial quorum to elect an up-to-date leader", "wait for a leader", None),
+    ("configure and unfence the remaining members", "configure", _rest),
+    ("start the remaining members", "start", _rest),
+    ("verify the cluster", "prove", None),
+    ("start saving a snapshot of the verified data", "save snapshot", None),
+    ("restart the stopped services", "start services", _hosts),
+    ("wait for the snapshot to finish", "finish snapshot", None),
+    ("set damaged members' data aside and resync them from the cluster", "join anew", _damaged),
     ("unpin the images", "unpin images", with_images),
-    ("unlock", "unlock", _all),
+    ("release the locks", "unlock", _all),
 ]
 
 REBUILD: Outline = [
     ("lock every member", "lock", _all),
-    ("pin the pods' images, so that kubelet does not delete them", "pin images", with_images),
-    ("stop what writes to etcd", "stop services", _hosts),
-    ("fence etcd, so that nothing can start it, and stop what runs", "fence", _all),
-    ("bring etcd's programs where they are missing", "bring tools", bring),
-    ("look again: read every disk in full, decide again", "look again", None),
-    ("build the source and open it in a throwaway etcd", "build source", _source_host),
-    ("restore it there beside the old data; elsewhere make the members' own logs", "restore beside", _starting),
-    ("ship the restored db to every member at once, the same bytes", "ship", _together),
-    ("preflight", "preflight", _starting),
-    ("the last question: nothing has been moved yet", "the operator's word", None),
+    ("pin the static pod images so that kubelet does not delete them", "pin images", with_images),
+    ("stop the services that write to etcd", "stop services", _hosts),
+    ("stop etcd and fence it so that it cannot restart", "fence", _all),
+    ("copy etcd binaries to the hosts that lack them", "bring tools", bring),
+    ("re-survey every disk in full and recheck the verdict", "look again", None),
+    ("build a snapshot from the source and test it in a temporary etcd", "build source", _source_host),
+    ("stage a new data dir next to each member's old data", "restore beside", _starting),
+    ("copy the restored db to the other members", "ship", _together),
+    ("run preflight checks", "preflight", _starting),
+    ("get final confirmation (no data has been moved yet)", "the operator's word", None),
     ("set the old data aside", "set aside", _starting),
-    ("move the restored data in", "move in", _starting),
-    ("configure: new token, state existing, fence lifted", "configure", _starting),
-    ("start", "start", _starting),
-    ("prove", "prove", None),
-    ("save a snapshot of what was proven", "save snapshot", None),
-    ("bring the rest back", "start services", _hosts),
-    ("wait until the snapshot is whole", "finish snapshot", None),
+    ("move the restored data into place", "move in", _starting),
+    ("configure the new cluster token and lift the fences", "configure", _starting),
+    ("start etcd", "start", _starting),
+    ("verify the cluster", "prove", None),
+    ("start saving a snapshot of the verified data", "save snapshot", None),
+    ("restart the stopped services", "start services", _hosts),
+    ("wait for the snapshot to finish", "finish snapshot", None),
     ("unpin the images", "unpin images", with_images),
-    ("unlock", "unlock", _all),
+    ("release the locks", "unlock", _all),
 ]

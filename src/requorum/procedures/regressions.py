@@ -1,6 +1,6 @@
-"""What a plan promises less than the one that the operator agreed to. Pure.
+"""Find the ways in which a new plan is worse than the plan that the operator approved.
 
-Whatever is named here was not agreed to: it is asked about again, or, where nobody can be asked, refused.
+Any such regression needs a new confirmation. An unattended run is refused instead.
 """
 
 from collections import Counter
@@ -14,120 +14,128 @@ from requorum.warning_codes import WarningCode
 
 _RANK = {"start as is": 0, "rebuild": 1}
 _COMPARED_ELSEWHERE: tuple[WarningCode, ...] = ("loss-unproven", "member-stays-fenced")
-"""Warnings that only repeat a field of the plan, which is compared by itself."""
+"""Warnings that only restate a plan field. The field is compared instead of the warning."""
 
 
-def weaker(agreed: Plan, now: Plan) -> tuple[str, ...]:
-    """Each point in which ``now`` is less than what was ``agreed``; empty when it is as good in all of them."""
+def weaker(agreed: Plan, current: Plan) -> tuple[str, ...]:
+    """Return one sentence for each way in which the ``current`` plan is worse than the ``approved`` plan."""
     return (
-        *_kind(agreed, now),
-        *_source(agreed, now),
-        *_loss(agreed, now),
-        *_rolled_back(agreed, now),
-        *_proof(agreed, now),
-        *_bump(agreed, now),
-        *_members(agreed, now),
-        *_warnings(agreed, now),
-        *_dangers(agreed, now),
+        *_kind(agreed, current),
+        *_source(agreed, current),
+        *_loss(agreed, current),
+        *_rolled_back(agreed, current),
+        *_proof(agreed, current),
+        *_bump(agreed, current),
+        *_members(agreed, current),
+        *_warnings(agreed, current),
+        *_dangers(agreed, current),
     )
 
 
-def _kind(agreed: Plan, now: Plan) -> tuple[str, ...]:
-    if _RANK.get(now.kind, 2) <= _RANK.get(agreed.kind, 2):
+def _kind(approved: Plan, current: Plan) -> tuple[str, ...]:
+    if _RANK.get(current.kind, 2) <= _RANK.get(approved.kind, 2):
         return ()
-    return (f"it was to be {agreed.kind!r}, and is {now.kind!r} now: {now.summary}",)
+    return (f"the plan changed from {approved.kind!r} to {current.kind!r}: {current.summary}",)
 
 
-def _source(agreed: Plan, now: Plan) -> tuple[str, ...]:
-    before, after = agreed.source, now.source
+def _source(approved: Plan, current: Plan) -> tuple[str, ...]:
+    before, after = approved.source, current.source
     if before is None or after is None:
         return ()
-    if before.member in {member.name for member in agreed.members if member.role == "left out"}:
-        return ()  # it went with its host; what the other one loses is compared by itself
+    if before.member in {member.name for member in approved.members if member.role == "left out"}:
+        return ()  # The source was lost with its host. The new source's loss is compared separately.
     if after.id != before.id:
-        fewer = now.loss_at_most >= 0 and (now.loss_at_most < agreed.loss_at_most or agreed.loss_at_most < 0)
-        return () if fewer else (f"the source {before.id} is not the one any more; it is {after.id} now",)
+        loses_less = current.loss_at_most >= 0 and (
+            current.loss_at_most < approved.loss_at_most or approved.loss_at_most < 0
+        )
+        return () if loses_less else (f"the source changed from {before.id} to {after.id}",)
     if after.db != before.db:
-        return (f"the source {after.id} is another file now: {after.db}, it was {before.db}",)
-    out = []
+        return (f"the file of source {after.id} changed from {before.db} to {after.db}",)
+    changes = []
     if after.to_index < before.to_index:
-        out.append(f"the source {after.id} goes to entry {after.to_index} only, it went to {before.to_index}")
-    if before.revision_exact and after.revision < before.revision:  # else it was a bound
-        out.append(f"the source {after.id} comes to revision {after.revision} only, it was to be {before.revision}")
+        changes.append(f"source {after.id} now ends at entry {after.to_index} instead of {before.to_index}")
+    if before.revision_exact and after.revision < before.revision:  # an inexact revision is only a bound
+        changes.append(f"source {after.id} now reaches only revision {after.revision} instead of {before.revision}")
     if before.revision_exact and not after.revision_exact:
-        out.append(f"the revision that {after.id} comes to is not known exactly any more")
-    return tuple(out)
+        changes.append(f"the exact revision that source {after.id} reaches is no longer known")
+    return tuple(changes)
 
 
-def _loss(agreed: Plan, now: Plan) -> tuple[str, ...]:
-    known = now.loss_at_most >= 0
-    if agreed.loss_at_most < 0 or (known and now.loss_at_most <= agreed.loss_at_most):
+def _loss(approved: Plan, current: Plan) -> tuple[str, ...]:
+    known = current.loss_at_most >= 0
+    if approved.loss_at_most < 0 or (known and current.loss_at_most <= approved.loss_at_most):
         return ()
-    bound = f"at most {now.loss_at_most} writes lost" if known else "the loss cannot be known"
-    loss = loss_text(now.source.loss) if now.source else bound
-    before = loss_text(agreed.source.loss) if agreed.source else "no write lost"
-    return (f"more may be lost: {loss}; it was: {before}",)
+    bound = f"at most {current.loss_at_most} writes lost" if known else "the loss is unknown"
+    loss = loss_text(current.source.loss) if current.source else bound
+    before = loss_text(approved.source.loss) if approved.source else "no write lost"
+    return (f"more writes may be lost than you approved (now: {loss}; approved: {before})",)
 
 
-def _rolled_back(agreed: Plan, now: Plan) -> tuple[str, ...]:
-    known = {aside.run for aside in agreed.rolled_back_writes}
+def _rolled_back(approved: Plan, current: Plan) -> tuple[str, ...]:
+    known = {set_aside.run for set_aside in approved.rolled_back_writes}
     return tuple(
-        f"the result lacks {counted(aside.writes)} that the rollback of run {aside.run} set aside"
-        for aside in now.rolled_back_writes
-        if aside.run not in known
+        (
+            f"the recovered cluster will not contain {counted(set_aside.writes)} that the rollback of run {set_aside.run} "
+            "set aside"
+        )
+        for set_aside in current.rolled_back_writes
+        if set_aside.run not in known
     )
 
 
-def _proof(agreed: Plan, now: Plan) -> tuple[str, ...]:
-    before = agreed.unproven or (agreed.source.loss.unproven if agreed.source else "")
-    return () if before or not now.unproven else (f"the proof that nothing else was lost is gone: {now.unproven}",)
+def _proof(approved: Plan, current: Plan) -> tuple[str, ...]:
+    before = approved.unproven or (approved.source.loss.unproven if approved.source else "")
+    return () if before or not current.unproven else (f"the reported loss is no longer proven: {current.unproven}",)
 
 
-def _bump(agreed: Plan, now: Plan) -> tuple[str, ...]:
-    if agreed.bump or not now.bump:
+def _bump(approved: Plan, current: Plan) -> tuple[str, ...]:
+    if approved.bump or not current.bump:
         return ()
-    return (f"the revision must be raised by {now.bump} now: clients must not be given one a second time",)
+    return (f"the revision must now be bumped by {current.bump}, so that clients never see a revision reused",)
 
 
-def _members(agreed: Plan, now: Plan) -> tuple[str, ...]:
-    started = {member.name for member in agreed.started}
-    out = [
-        f"{member.name} would stay fenced now" + (f": {member.why}" if member.why else "")
-        for member in now.members
+def _members(approved: Plan, current: Plan) -> tuple[str, ...]:
+    started = {member.name for member in approved.started}
+    changes = [
+        f"{member.name} would now stay fenced" + (f": {member.why}" if member.why else "")
+        for member in current.members
         if member.role == "leave fenced" and member.name in started
     ]
-    names = {member.name for member in now.members}
-    return (*out, *(f"{name} would be no member any more" for name in sorted(started - names)))
+    names = {member.name for member in current.members}
+    return (*changes, *(f"{name} would no longer be a member" for name in sorted(started - names)))
 
 
-def _warnings(agreed: Plan, now: Plan) -> tuple[str, ...]:
-    """Return the warnings that were not agreed to. One without a code is always new."""
-    before, after = (Counter(reason.key for reason in reasons_of(plan)) for plan in (agreed, now))
+def _warnings(approved: Plan, current: Plan) -> tuple[str, ...]:
+    """Return the warnings that the operator has not approved.
+
+    Warnings are matched by code and subject, never by text. A warning without a code always counts as new.
+    """
+    before, after = (Counter(reason.key for reason in reasons_of(plan)) for plan in (approved, current))
     return tuple(
         reason.text
-        for reason in reasons_of(now)
+        for reason in reasons_of(current)
         if reason.code not in _COMPARED_ELSEWHERE
         and (reason.code == "unspecified" or after[reason.key] > before[reason.key])
     )
 
 
-def _dangers(agreed: Plan, now: Plan) -> tuple[str, ...]:
-    """Return the dangers that were not agreed to, except on disks that neither plan uses.
+def _dangers(approved: Plan, current: Plan) -> tuple[str, ...]:
+    """Return the dangers that the operator has not approved, ignoring disks that neither plan uses.
 
-    Plans of 0.1.0 did not record dangers, so none counts as new there.
+    Release 0.1.0 did not record dangers, so nothing counts as new against one of its plans.
     """
-    if agreed.dangers is None:
+    if approved.dangers is None:
         return ()
-    before, after = (Counter(map(_key, plan.danger_findings)) for plan in (agreed, now))
-    fenced = {member.name for member in agreed.members if member.role == "leave fenced"}
-    unused = {member.name for member in now.members if member.role == "leave fenced"} & fenced
+    before, after = (Counter(map(_key, plan.danger_findings)) for plan in (approved, current))
+    fenced = {member.name for member in approved.members if member.role == "leave fenced"}
+    unused = {member.name for member in current.members if member.role == "leave fenced"} & fenced
     return tuple(
         f"danger: {danger.subject}: {danger.text}"
-        for danger in now.danger_findings
+        for danger in current.danger_findings
         if danger.subject not in unused and (not danger.code or after[_key(danger)] > before[_key(danger)])
     )
 
 
 def _key(danger: Finding) -> tuple[str, str, str]:
-    """Return what identifies a danger when its numbers, paths or wording change. Settings share a code and differ by name."""
+    """Return a key for a danger that does not depend on its text. Hazardous settings share a code, so add the name."""
     return danger.code, danger.subject, danger.name if danger.code == "hazardous-setting" else ""

@@ -1,4 +1,4 @@
-"""Which members join anew, in the run that starts the others as they are. Pure."""
+"""Choose the damaged members that rejoin with an empty data dir after the others have started as is."""
 
 from requorum.evidence.model import DiskLayout, Survey, Unknown
 from requorum.verdict.cluster.identity import recorded
@@ -6,20 +6,24 @@ from requorum.verdict.model import StartAsIs
 
 
 def ids(survey: Survey, start: StartAsIs) -> dict[str, int]:
-    """The members that are left behind for their damaged disks alone, with the ids under which the cluster lets them vote. Who
-    was removed, copied, or holds something else than the others is for the operator to look at, and so is a disk that an etcd
-    which begins empty could not take as it is."""
-    logs = [member.wal for member in survey.members if member.name in start.first and member.wal]
-    voters = {voter for log in logs for voter in (log.voter_sets[-1].voters if log.voter_sets else ())}
-    known = {url: peer.id for peer in recorded(survey.members).values() if peer.id in voters for url in peer.peer_urls}
+    """Map each member that can rejoin automatically to its voter ID.
+
+    A member qualifies if disk damage is the only reason not to start it, and an empty etcd can use its directories.
+    Removed, cloned and diverged members are left for the operator to inspect.
+    """
+    wals = [member.wal for member in survey.members if member.name in start.first and member.wal]
+    voters = {voter for wal in wals for voter in (wal.voter_sets[-1].voters if wal.voter_sets else ())}
+    id_by_url = {
+        url: peer.id for peer in recorded(survey.members).values() if peer.id in voters for url in peer.peer_urls
+    }
     damaged = {left.member for left in start.left_behind if left.damaged}
-    found = {
-        member.name: next((known[url] for url in member.known_config.peer_urls if url in known), 0)
+    id_by_name = {
+        member.name: next((id_by_url[url] for url in member.known_config.peer_urls if url in id_by_url), 0)
         for member in survey.members
         if member.name in damaged and member.known_config and _can_begin_empty(member.place)
     }
-    return {name: number for name, number in found.items() if number}
+    return {name: voter_id for name, voter_id in id_by_name.items() if voter_id}
 
 
-def _can_begin_empty(place: DiskLayout | Unknown) -> bool:
-    return isinstance(place, DiskLayout) and not place.obstacle and not place.wal_fixed
+def _can_begin_empty(layout: DiskLayout | Unknown) -> bool:
+    return isinstance(layout, DiskLayout) and not layout.obstacle and not layout.wal_fixed

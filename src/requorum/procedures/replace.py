@@ -1,4 +1,7 @@
-"""The plan that replaces one member while quorum holds: removed, set aside, added as a learner, promoted. Pure."""
+"""Plan the replacement of one member while the cluster has quorum.
+
+The run removes the member, sets its data aside, adds it back as a learner and promotes it.
+"""
 
 from collections.abc import Sequence
 from dataclasses import replace
@@ -23,41 +26,46 @@ from requorum.verdict.checks.members import KEEP_A_COPY
 from requorum.verdict.cluster.wal_checks import majority, runs_now
 from requorum.verdict.model import Verdict
 
-_NEVER = "never restore a snapshot on one member of a cluster that lives"
+_NEVER = "never restore a snapshot on a single member of a live cluster"
 
 
 @leftovers.half_done_first
 def replace_plan(
     survey: Survey, verdict: Verdict, name: str, *, on: str = "", run: str, tools: str, powered_off: Sequence[str] = ()
 ) -> Plan:
-    """The plan to replace the member ``name``, on its own host or on another (``on``). Each is a host, a member name or an ID.
+    """Return the plan to replace the member ``name``, on its current host or on ``new_host``.
 
-    Raises Refused when quorum does not hold, or would not hold on the way.
+    Both accept a host name, a member name or a member ID. Raises Refused if the cluster has no quorum or would lose it
+    during the replacement.
     """
-    known = names.of_survey(survey)
-    name = member_named(known, name, on=on, powered_off=powered_off)
-    on = on and known.host(on, "--with")
-    survey = _with_listed_names(survey, known)
+    resolver = names.of_survey(survey)
+    name = member_named(resolver, name, on=on, powered_off=powered_off)
+    on = on and resolver.host(on, "--with")
+    survey = _with_listed_names(survey, resolver)
     live = [member for member in survey.members if serves(member) and member.name != name]
     for member in survey.members:
-        if member.name == name and (why := ahead.why(survey, member)):
+        if member.name == name and (reason := ahead.why(survey, member)):
             stop_first = (
-                f"{name}'s etcd is running, so it may only have advanced since the others were asked: stop it and rerun the "
-                f"command; if that is refused too, "
+                (
+                    f"{name} is running, so it may simply have advanced after the other members were queried; stop "
+                    "it and rerun the command; if the command is refused again, "
+                )
                 if runs_now(member)
                 else ""
             )
             raise Refused(
-                f"{name} is not replaced: {why}",
+                f"cannot replace {name}: {reason}",
                 code="stopped-disk-ahead",
-                hint=f"{stop_first}keep its disk, and decide which side is right; "
-                f"{gates.fence_first(verdict)}: every disk is read in full then; "
-                f"if its disk is to be given up: move its data dir aside, then replace it",
+                hint=f"{stop_first}decide whether this disk or the live cluster has the correct data, and keep "
+                f"the disk until then; {gates.fence_first(verdict)}, which reads every disk in full; to "
+                "abandon the disk instead, move its data dir aside and rerun the command",
             )
     listed = _listed(live)
-    away = {number for node in known.nodes if node.member == name and not node.answers for number in node.ids}
+    unreachable_ids = {
+        peer_id for node in resolver.nodes if node.member == name and not node.answers for peer_id in node.ids
+    }
     old = next((peer for peer in listed if peer.name == name), None)
-    old = old or next((peer for peer in listed if not peer.name and peer.id in away), None)
+    old = old or next((peer for peer in listed if not peer.name and peer.id in unreachable_ids), None)
     members = [planned_member(member, "keep", "", survey, tools, run) for member in live]
     if not on and all(member.pod_image for member in members) and (lost := _lost(survey, name, powered_off)):
         old = old or next((peer for peer in listed if peer.name == lost), None)
@@ -73,10 +81,10 @@ def replace_plan(
     if refusal := settings.coded_refusal(survey, [target]):
         raise Refused(refusal.text, code=refusal.code, hint=refusal.hint)
     assert target.known_config
-    stay = [peer for peer in listed if peer is not old]
+    remaining = [peer for peer in listed if peer is not old]
     urls = target.known_config.peer_urls
-    joins = [f"{peer.name}={url}" for peer in stay for url in peer.peer_urls if peer.name]
-    joins += [f"{target.known_config.name}={url}" for url in urls]
+    initial_cluster = [f"{peer.name}={url}" for peer in remaining for url in peer.peer_urls if peer.name]
+    initial_cluster += [f"{target.known_config.name}={url}" for url in urls]
     members.append(planned_member(target, "replace", why_down(survey, name), survey, tools, run))
     plan = with_warnings(
         replace(
@@ -84,7 +92,7 @@ def replace_plan(
             kind="replace member",
             summary=f"replace {name}: {why_down(survey, name)}",
             replaces=old.id if old else 0,
-            joins=",".join(joins),
+            joins=",".join(initial_cluster),
             least_revision=_revision(live),
         ),
         (*_moved(name, on, target), *_unknown_disk(survey, name)),
@@ -93,13 +101,17 @@ def replace_plan(
 
 
 def member_named(known: names.Names, name: str, *, on: str = "", powered_off: Sequence[str] = ()) -> str:
-    """Resolve the member to replace. One that was removed and has no host any more is known only by the operator's word."""
+    """Resolve the name of the member to replace.
+
+    An unknown name is accepted with ``--with`` or ``--powered-off``, because a removed member whose host is gone does
+    not appear in the survey.
+    """
     return name if (on or name in powered_off) and not known.knows(name) else known.member(name, "member replace")
 
 
-def _with_listed_names(survey: Survey, known: names.Names) -> Survey:
-    """Give a member whose configuration was not read the name that the cluster lists it by, instead of its host's."""
-    listed = {node.host: node.member for node in known.nodes}
+def _with_listed_names(survey: Survey, resolver: names.Names) -> Survey:
+    """Return the survey with members renamed from host name to listed name if their configuration was not read."""
+    listed = {node.host: node.member for node in resolver.nodes}
     taken = {member.name for member in survey.members}
     members = (
         replace(member, name=listed[member.host])
@@ -115,28 +127,30 @@ def _revision(live: Sequence[MemberEvidence]) -> int:
 
 
 def _lost(survey: Survey, name: str, powered_off: Sequence[str]) -> str:
-    """A member's host, where that is off or has nothing of the control plane any more; kubeadm calls the member by its name.
+    """Return the member's host if it is powered off or has no control plane left, otherwise an empty string.
 
-    Only kubeadm can give it certificates and manifests, and its join fails while a member that is down is listed.
+    kubeadm names a member after its host. Only ``kubeadm join`` can recreate the certificates and manifests, and it
+    fails while the cluster lists a member that is down.
     """
-    bare = {host.name for host in survey.hosts if not (host.pods or host.fault or host.unreachable)}
-    seen = next((member for member in survey.members if name in (member.name, member.host)), None)
-    if seen is None or not seen.reachable:
+    empty_hosts = {host.name for host in survey.hosts if not (host.pods or host.fault or host.unreachable)}
+    evidence = next((member for member in survey.members if name in (member.name, member.host)), None)
+    if evidence is None or not evidence.reachable:
         return name if name in powered_off else ""
-    return seen.host if seen.absent and seen.host in bare else ""
+    return evidence.host if evidence.absent and evidence.host in empty_hosts else ""
 
 
 def _removal(plan: Plan, name: str, old: Peer | None, listed: Sequence[Peer]) -> Plan:
-    """The plan that makes way for ``kubeadm join``."""
-    join = (
-        f"kubectl delete node {quote(name)}; on {plan.speaker.host}: kubeadm token create --print-join-command --certificate-key "
-        f"$(kubeadm init phase upload-certs --upload-certs | tail -1); then type the kubeadm join that it prints on the new host"
+    """Return a plan that only removes the member, so that ``kubeadm join`` can add its successor."""
+    join_hint = (
+        f"run `kubectl delete node {quote(name)}`; on {plan.speaker.host}, run `kubeadm token create --print-join-command "
+        "--certificate-key $(kubeadm init phase upload-certs --upload-certs | tail -1)`; "
+        "then run the printed join command on the new host"
     )
     if old is None:
         raise Refused(
-            f"the cluster has no member {name} to remove, and only kubeadm can set its host up",
+            f"the cluster has no member {name} to remove, and only kubeadm can set up its host",
             code="not-a-member",
-            hint=join,
+            hint=join_hint,
         )
     plan = with_warnings(
         replace(
@@ -153,7 +167,8 @@ def _removal(plan: Plan, name: str, old: Peer | None, listed: Sequence[Peer]) ->
             Reason(
                 code="member-removed-only",
                 subject=name,
-                text=f"{name} is removed only, and the cluster is one member short until a host joins: {join}",
+                text=f"this run removes {name} without adding a replacement, so the cluster is one member "
+                f"short; to add a host, {join_hint}",
             ),
         ),
     )
@@ -161,7 +176,7 @@ def _removal(plan: Plan, name: str, old: Peer | None, listed: Sequence[Peer]) ->
 
 
 def _unknown_disk(survey: Survey, name: str) -> tuple[Reason, ...]:
-    """That what is set aside may be all that is left of something."""
+    """Return a warning if the member's data could not be compared, because it may hold the only copy of some writes."""
     return tuple(
         Reason(code="data-not-compared", subject=name, text=f"{name}: {KEEP_A_COPY}")
         for member in survey.members
@@ -170,15 +185,15 @@ def _unknown_disk(survey: Survey, name: str) -> tuple[Reason, ...]:
 
 
 def _moved(name: str, on: str, target: MemberEvidence) -> tuple[Reason, ...]:
-    """What is left to do where another host took the place."""
+    """Return a warning that ``initial-cluster`` is outdated if the new member has a different host and name."""
     if not on or target.name == name:
         return ()
-    text = f"the other members' configuration still names {name} in initial-cluster: it only counts for a dir that is wiped"
+    text = f"the other members still list {name} in initial-cluster, which matters only if a data dir is wiped"
     return (
         Reason(
             code="initial-cluster-outdated",
             subject=name,
-            text=f"{text}; write {target.name} there when you write it next",
+            text=f"{text}; change it to {target.name} the next time you edit their configuration",
         ),
     )
 
@@ -196,36 +211,46 @@ def _staying_bare(plan: Plan) -> tuple[PlanMember, ...]:
 
 
 def _new_bare(plan: Plan) -> tuple[PlanMember, ...]:
-    """The new member's host where it lacks programs. For a static pod its runtime may have to be started: not before the
-    fence, or kubelet would start etcd on the old disk."""
+    """Select the new member if its host lacks etcd binaries.
+
+    This step must follow the fence. Extracting binaries from an image may start the container runtime, and kubelet
+    would then start etcd on the old data.
+    """
     return tuple(member for member in bring(plan) if member.role == "replace")
 
 
 def _departing(plan: Plan) -> tuple[None, ...]:
-    """One step where the cluster still lists the member; none where it does not."""
+    """Select one cluster-wide step if the cluster still lists the old member, otherwise no step."""
     return (None,) if plan.replaces else ()
 
 
 def _is_corrupt(survey: Survey, member: MemberEvidence, listed: Sequence[Peer]) -> bool:
-    """Whether a CORRUPT alarm stands, and a majority has one hash where this member has another."""
-    answers = {one.name: one.status for one in survey.members if one.status}
-    own = answers.pop(member.name).hash
-    others = [live.hash for live in answers.values() if live.hash != own and live.hash.split()[1:] == own.split()[1:]]
-    alarmed = any("CORRUPT" in error for live in answers.values() for error in live.errors)
-    return alarmed and any(2 * others.count(digest) > len(listed) for digest in others)
+    """Return whether a CORRUPT alarm is active and the member's hash differs from a hash that a majority shares."""
+    statuses = {other.name: other.status for other in survey.members if other.status}
+    own_hash = statuses.pop(member.name).hash
+    other_hashes = [
+        status.hash
+        for status in statuses.values()
+        if status.hash != own_hash and status.hash.split()[1:] == own_hash.split()[1:]
+    ]
+    alarmed = any("CORRUPT" in error for status in statuses.values() for error in status.errors)
+    return alarmed and any(2 * other_hashes.count(digest) > len(listed) for digest in other_hashes)
 
 
 def serves(member: MemberEvidence) -> bool:
-    """Whether a member votes, has a leader and answers."""
+    """Return whether the member responds, has a leader and is not a learner."""
     return member.status is not None and bool(member.status.leader) and not member.status.learner
 
 
 def would_not_restart(member: MemberEvidence) -> str:
-    """Why a member that runs would not start again; else empty. etcd reads its log only when it starts, so it serves on over
-    damage there. Its db changes while it is read, and is not judged."""
-    log = member.log
+    """Return why a running member would fail to restart, or an empty string.
+
+    etcd reads its WAL only at startup, so it keeps serving with a damaged WAL. The db is not checked, because it
+    changes while it is being read.
+    """
+    wal = member.log
     runs = member.status is not None
-    return log.refusals[0] if runs and isinstance(log, LogEvidence) and log.faults and log.refusals else ""
+    return wal.refusals[0] if runs and isinstance(wal, LogEvidence) and wal.faults and wal.refusals else ""
 
 
 def _listed(live: Sequence[MemberEvidence]) -> tuple[Peer, ...]:
@@ -233,25 +258,25 @@ def _listed(live: Sequence[MemberEvidence]) -> tuple[Peer, ...]:
         if member.status and member.status.members:
             return member.status.members
     raise Refused(
-        "no member that serves could be asked who the members are",
+        "cannot get the member list from any serving member",
         code="members-unknown",
-        hint="look first: requorum survey",
+        hint="run `requorum survey` to see the state of the cluster",
     )
 
 
 def _target(survey: Survey, name: str, on: str) -> MemberEvidence:
-    """The evidence of where the new member will run."""
+    """Return the evidence from the host that will run the new member."""
     if on:
         member = next((member for member in survey.members if member.host == on), None)
         if member is None:
-            raise UsageError(f"--with {quote(on)}: it is no etcd host of the inventory")
+            raise UsageError(f"--with {quote(on)}: not an etcd host in the inventory")
         return member
     member = next((member for member in survey.members if member.name == name), None)
     if member is None:
         raise UsageError(
-            f"{name} has no surveyed host: it is powered off, or not in the inventory",
+            f"the host of {name} was not surveyed: it is powered off or not in the inventory",
             code="not-a-member",
-            hint="bring its host back, or add it to the inventory; for a new host in its place: --with HOST",
+            hint="bring the host back or add it to the inventory, or choose a new host with `--with HOST`",
         )
     return member
 
@@ -259,9 +284,9 @@ def _target(survey: Survey, name: str, on: str) -> MemberEvidence:
 def _listed_under_another_name(
     survey: Survey, listed: Sequence[Peer], target: MemberEvidence, name: str
 ) -> Peer | None:
-    """Find the member to replace by its peer URL: it may have been renamed, or added but never started.
+    """Find the member to replace by its peer URL, in case it was renamed, or was added but never started.
 
-    A peer that another surveyed member accounts for is not that member: a copied configuration has its URL too.
+    Peers that match another surveyed member are skipped, because a copied configuration has the same URL.
     """
     others = [member for member in survey.members if member.name != name]
     taken = {member.name for member in others}
@@ -273,7 +298,7 @@ def _listed_under_another_name(
 
 
 def _gate_identity(listed: Sequence[Peer], old: Peer | None, target: MemberEvidence, name: str) -> None:
-    """Refuse a target that is configured as a member that stays: the run would take its place and set its data aside."""
+    """Raise Refused if the target is configured as a different cluster member, whose data the run would set aside."""
     if target.known_config is None:
         return
     for peer in listed:
@@ -284,54 +309,57 @@ def _gate_identity(listed: Sequence[Peer], old: Peer | None, target: MemberEvide
             raise Refused(
                 f"{target.host} cannot replace {name}: its configuration has the name or peer URL of the member {other}",
                 code="target-is-member",
-                hint=f"choose another host with --with HOST; or, if {target.host} is not {other}'s host, correct the name and "
-                f"peer URL in its etcd configuration",
+                hint=f"choose another host with `--with HOST`; or, if {target.host} is not {other}'s host, "
+                "correct the name and peer URL in its etcd configuration",
             )
 
 
 def why_down(survey: Survey, name: str) -> str:
-    """Why a member does not serve, as its disk and its process tell."""
+    """Return why the member is not serving, based on its disk and its process."""
     member = next((member for member in survey.members if member.name == name), None)
     if member is None:
-        return "it was not surveyed"
+        return "the member was not surveyed"
     if not member.reachable:
-        return member.config.unknown if isinstance(member.config, Unknown) else "its host cannot be reached"
+        return member.config.unknown if isinstance(member.config, Unknown) else "the host is unreachable"
     if isinstance(member.log, Unknown):
-        return f"its log cannot be read: {member.log.unknown}"
+        return f"the WAL cannot be read: {member.log.unknown}"
     if isinstance(member.db, Unknown):
-        return f"its db cannot be read: {member.db.unknown}"
+        return f"the db cannot be read: {member.db.unknown}"
     if member.log.refusals:
         return member.log.refusals[0]
     if member.db.faults:
-        return f"its db is damaged: {member.db.faults[0].detail}"
-    return member.live.unknown if isinstance(member.live, Unknown) else "it serves"
+        return f"the db is damaged: {member.db.faults[0].detail}"
+    return member.live.unknown if isinstance(member.live, Unknown) else "the member is serving"
 
 
 def _gate_healthy(survey: Survey, listed: Sequence[Peer], name: str) -> None:
-    here = next((member for member in survey.members if member.name == name), None)
-    if here is not None and serves(here) and not (would_not_restart(here) or _is_corrupt(survey, here, listed)):
-        raise Refused(
-            f"{name} serves and has a leader: there is nothing to replace", code="member-healthy", hint=_NEVER
-        )
+    current = next((member for member in survey.members if member.name == name), None)
+    if (
+        current is not None
+        and serves(current)
+        and not (would_not_restart(current) or _is_corrupt(survey, current, listed))
+    ):
+        raise Refused(f"nothing to replace: {name} is serving and has a leader", code="member-healthy", hint=_NEVER)
 
 
 def _gate_quorum(survey: Survey, listed: Sequence[Peer], old: Peer | None, name: str) -> None:
-    """Refuse unless a quorum serves now, counting the member to replace, and would still serve without it."""
+    """Raise Refused unless the cluster has quorum now and would keep it without the member to replace."""
     voters = [peer for peer in listed if not peer.learner]
-    alive = {one.status.member_id for one in survey.members if serves(one) and one.status}
-    serving = [peer for peer in voters if peer.id in alive]
+    serving_ids = {member.status.member_id for member in survey.members if serves(member) and member.status}
+    serving = [peer for peer in voters if peer.id in serving_ids]
     if len(serving) < majority(len(voters)):
         raise Refused(
-            f"{len(serving)} of {len(voters)} voters serve, {majority(len(voters))} are needed to change the members",
+            f"only {len(serving)} of {len(voters)} voters are serving, but a membership change needs "
+            f"{majority(len(voters))}",
             code="no-quorum",
-            hint="without quorum the cluster is recovered: requorum recover",
+            hint="run `requorum recover` to recover a cluster that has lost quorum",
         )
     staying = len([peer for peer in serving if peer is not old])
     if staying < majority(len(voters)):
         raise Refused(
-            f"without {name} only {staying} of {len(voters)} voters would serve: quorum would be lost",
+            f"the cluster would lose quorum: without {name}, only {staying} of {len(voters)} voters would be serving",
             code="quorum-at-risk",
-            hint="first start or replace the members that are down; requorum check names them",
+            hint="first start or replace the members that are down; run `requorum check` to list them",
         )
 
 
@@ -348,67 +376,70 @@ def _gate(
     if others:
         learners = ", ".join(peer.name or f"{peer.id:x}" for peer in others)
         raise Refused(
-            f"{learners} is a learner already, and etcd takes one at a time",
+            f"{learners} is already a learner, and etcd allows only one at a time",
             code="learner-exists",
-            hint="let it be promoted, or remove it, first",
+            hint="promote or remove the existing learner first",
         )
-    here = next((member for member in survey.members if member.name == name), None)
+    current = next((member for member in survey.members if member.name == name), None)
     if not target.reachable or isinstance(target.config, Unknown) or isinstance(target.place, Unknown):
-        why = next((part.unknown for part in (target.config, target.place) if isinstance(part, Unknown)), "unreachable")
+        reason = next(
+            (part.unknown for part in (target.config, target.place) if isinstance(part, Unknown)), "unreachable"
+        )
         raise Refused(
-            f"{target.host} cannot take the new member: {why}",
+            f"{target.host} cannot run the new member: {reason}",
             code="target-unusable",
-            hint="put it right, or name another: --with HOST",
+            hint="fix the problem, or choose another host with `--with HOST`",
         )
     if target.place.obstacle:
         raise Refused(
-            f"{target.host} cannot take the new member: {target.place.obstacle}",
+            f"{target.host} cannot run the new member: {target.place.obstacle}",
             code="layout-obstacle",
             hint=target.place.remedy,
         )
     if target.place.wal_fixed:
         raise Refused(
-            f"{target.host} cannot take the new member: its WAL dir {target.place.wal_dir} is a link or a mount, and an etcd "
-            f"that begins empty removes it to make a folder of its own",
+            f"{target.host} cannot run the new member: the WAL dir {target.place.wal_dir} is a symlink or a "
+            "mount point, and etcd deletes and recreates that directory when it starts without data",
             code="layout-obstacle",
-            hint=f"let wal-dir in its configuration be a folder below it ({target.place.wal_dir}/wal), then try again",
+            hint=f"set wal-dir to a subdirectory ({target.place.wal_dir}/wal) in the etcd configuration, then "
+            "rerun the command",
         )
     if on and isinstance(target.live, LiveEvidence):
         raise Refused(
-            f"{on} runs an etcd already, of cluster {target.live.cluster_id:x}",
+            f"{on} is already running a member of etcd cluster {target.live.cluster_id:x}",
             code="member-running",
-            hint="stop it, or name a host where none runs",
+            hint="stop etcd on that host, or choose a host that is not running etcd",
         )
-    if on and here is not None and here.host != on and not here.reachable and name not in powered_off:
+    if on and current is not None and current.host != on and not current.reachable and name not in powered_off:
         raise Refused(
-            f"{name}'s host {here.host} cannot be reached, and etcd may run there",
+            f"{name}'s host {current.host} is unreachable and may still be running etcd",
             code="member-unreachable",
-            hint=f"if it is certainly off: --powered-off {quote(here.host)}",
+            hint=f"add `--powered-off {quote(current.host)}` if you are certain that the host is off",
         )
 
 
 REPLACE: Outline = [
     ("lock every member", "lock", _all),
-    ("pin the pods' images, so that kubelet does not delete them", "pin images", with_images),
-    ("bring etcd's programs where they are missing", "bring tools", _staying_bare),
-    ("save a snapshot first", "save snapshot", None),
-    ("wait until it is whole", "finish snapshot", None),
-    ("fence the member, so that nothing can start it, and stop what runs", "fence", _new),
-    ("bring etcd's programs there, if they are missing", "bring tools", _new_bare),
-    ("preflight", "preflight", _new),
-    ("the last question: nothing has been moved yet", "the operator's word", None),
-    ("remove it from the cluster", "remove member", _departing),
-    ("set its data aside", "set aside", _new),
-    ("add it as a learner: it does not vote yet", "add learner", None),
-    ("configure: the members of now, state existing, fence lifted", "configure", _new),
-    ("start it, empty", "start", _new),
-    ("wait until it has caught up, and let it vote", "promote", None),
-    ("prove", "prove", None),
+    ("pin the static pod images so that kubelet does not delete them", "pin images", with_images),
+    ("copy etcd binaries to the hosts that lack them", "bring tools", _staying_bare),
+    ("start saving a snapshot", "save snapshot", None),
+    ("wait for the snapshot to finish", "finish snapshot", None),
+    ("stop the member and fence it so that it cannot restart", "fence", _new),
+    ("copy etcd binaries to the new member's host", "bring tools", _new_bare),
+    ("run preflight checks", "preflight", _new),
+    ("get final confirmation (no data has been moved yet)", "the operator's word", None),
+    ("remove the old member from the cluster", "remove member", _departing),
+    ("set the old data aside", "set aside", _new),
+    ("add the new member as a non-voting learner", "add learner", None),
+    ("configure the current member list and lift the fence", "configure", _new),
+    ("start the new member with an empty data dir", "start", _new),
+    ("wait for the learner to catch up, then promote it", "promote", None),
+    ("verify the cluster", "prove", None),
     ("unpin the images", "unpin images", with_images),
-    ("unlock", "unlock", _all),
+    ("release the locks", "unlock", _all),
 ]
 
 REMOVE: Outline = [
     phase for phase in REPLACE if phase[2] not in (_new, _new_bare) and phase[1] not in ("add learner", "promote")
 ]
-"""A replacement without all that concerns the new member."""
+"""The phases of a removal, which are those of a replacement except for the new member's steps."""

@@ -1,7 +1,7 @@
-"""A run that goes on although a host is gone for good: the rest of its plan, and whether that is enough. Pure.
+"""Decide whether a run can continue without a lost host, and adjust its plan.
 
-The rule is that of ``--powered-off``: what is left must be a majority, and among it the highest log. A member that is left out
-stays a member of its cluster, and is replaced later.
+As with ``--powered-off``, the remaining members must form a majority that includes the most up-to-date WAL. A skipped
+member stays in the cluster's member list and is replaced later.
 """
 
 from collections.abc import Collection, Mapping
@@ -14,43 +14,43 @@ from requorum.shellwords import operand
 
 
 def without(plan: Plan, hosts: Mapping[str, str]) -> Plan:
-    """The plan without what was to be done on some hosts; each with why it is left out."""
-    gone = [member for member in plan.members if member.host in hosts and member.role != "leave fenced"]
+    """Return the plan with the members on ``hosts`` marked as left out. ``hosts`` maps each name to the reason."""
+    skipped = [member for member in plan.members if member.host in hosts and member.role != "leave fenced"]
     members = tuple(
-        replace(member, role="left out", why=hosts[member.host]) if member in gone else member
+        replace(member, role="left out", why=hosts[member.host]) if member in skipped else member
         for member in plan.members
     )
-    warnings = [_warning(member) for member in gone]
+    warnings = [_warning(member) for member in skipped]
     if plan.switches:
         warnings = [
-            Reason(code="host-not-stopped", subject=host, text=f"{host} was left out: what runs there was not stopped")
+            Reason(code="host-not-stopped", subject=host, text=f"{host} was skipped, so its services were not stopped")
             for host in hosts
         ]
-    return with_warnings(
-        replace(
-            _with_spares(plan, hosts),
-            members=members,
-        ),
-        merged(reasons_of(plan), warnings),
-    )
+    return with_warnings(replace(_with_spares(plan, hosts), members=members), merged(reasons_of(plan), warnings))
 
 
 def _stand_ins(plan: Plan, hosts: Collection[str]) -> dict[str, str]:
-    """Return a spare for each of the first members that is lost; none unless that makes a bare majority with the highest log."""
-    gone = {member.name for member in plan.members if member.host in hosts or member.role == "left out"}
-    lost = [name for name in plan.first if name in gone]
-    spares = [name for name in plan.spares if name not in gone][: len(lost)]
-    if len(spares) < len(lost) or ({*plan.first, *spares} - gone).isdisjoint(plan.highest):
+    """Map each lost member of the initial quorum (``plan.first``) to a spare that can start in its place.
+
+    The result is empty if there are too few spares, or if the new quorum would lack the most up-to-date WAL.
+    """
+    skipped = {member.name for member in plan.members if member.host in hosts or member.role == "left out"}
+    lost = [name for name in plan.first if name in skipped]
+    spares = [name for name in plan.spares if name not in skipped][: len(lost)]
+    if len(spares) < len(lost) or ({*plan.first, *spares} - skipped).isdisjoint(plan.highest):
         return {}
     return dict(zip(lost, spares, strict=True))
 
 
 def _with_spares(plan: Plan, hosts: Collection[str]) -> Plan:
-    """Let spares start in the place of lost first members. Their steps swap phases and keep their ids, so the journal fits."""
-    stand_ins = _stand_ins(plan, hosts)
-    if not stand_ins:
+    """Return the plan with spares substituted for the lost members of the initial quorum.
+
+    Their steps swap phases but keep their IDs, so the journal stays valid.
+    """
+    substitutes = _stand_ins(plan, hosts)
+    if not substitutes:
         return plan
-    partner = stand_ins | {spare: lost for lost, spare in stand_ins.items()}
+    partner = substitutes | {spare: lost for lost, spare in substitutes.items()}
     steps = {(step.kind, step.member): step for phase in plan.phases for step in phase.steps}
 
     def swapped(step: Step) -> Step:
@@ -59,7 +59,7 @@ def _with_spares(plan: Plan, hosts: Collection[str]) -> Plan:
 
     return replace(
         plan,
-        first=tuple(stand_ins.get(name, name) for name in plan.first),
+        first=tuple(substitutes.get(name, name) for name in plan.first),
         spares=tuple(name for name in plan.spares if name not in partner),
         phases=tuple(replace(phase, steps=tuple(map(swapped, phase.steps))) for phase in plan.phases),
     )
@@ -70,38 +70,43 @@ def _warning(member: PlanMember) -> Reason:
         return Reason(
             code="member-left-out",
             subject=member.name,
-            text=f"{member.name} was left out, and votes already: it serves once {member.host} is back; if that never "
-            f"comes back: {shellwords.requorum('member', 'replace', member.name, '--with', 'HOST')}, another host",
+            text=f"{member.name} was skipped but is already a voting member, and will serve once {member.host} "
+            "is back; if that host is permanently lost, run "
+            f"`{shellwords.requorum('member', 'replace', member.name, '--with', 'HOST')}` to use another "
+            "host",
         )
     return Reason(
         code="member-left-out",
         subject=member.name,
-        text=f"{member.name} was left out, and is a member that does not run: when {member.host} is back, or another host "
-        f"takes its place: requorum member replace {operand(member.name)}; if it rejoins by itself: requorum fence --lift",
+        text=f"{member.name} was skipped and is still a member, but is not running; when {member.host} is back "
+        f"or has been replaced, run `requorum member replace {operand(member.name)}`; if the member "
+        "rejoins on its own, run `requorum fence --lift`",
     )
 
 
 def refusal(plan: Plan, hosts: Collection[str], *, moved: bool, led: bool) -> str:
-    """Why a run cannot go on without some hosts; empty where it can.
+    """Return why the run cannot continue without ``hosts``, or an empty string if it can.
 
-    ``moved``: data was moved, or a member started; before that every disk that is left is read again, and decides. ``led``: the
-    members that were started first have had a leader; of a replacement, that the new member votes.
+    - ``moved``: whether data was moved or a member was started. Until then, the remaining disks are re-surveyed.
+    - ``established``: whether the initial quorum has elected a leader or, in a replacement, the new member votes.
     """
-    run = [member for member in plan.members if member.role != "leave fenced" and (led or member.role != "replace")]
-    left = [member for member in run if member.host not in hosts and member.role != "left out"]
-    names = ", ".join(member.name for member in run if member not in left)
-    every = len(run) + len(_down_before(plan))
-    if len(left) * 2 <= every and not (plan.switches and left):
-        return f"without {names} only {len(left)} of {every} members are left, which is no majority"
+    participants = [
+        member for member in plan.members if member.role != "leave fenced" and (led or member.role != "replace")
+    ]
+    remaining = [member for member in participants if member.host not in hosts and member.role != "left out"]
+    names = ", ".join(member.name for member in participants if member not in remaining)
+    total = len(participants) + len(_down_before(plan))
+    if len(remaining) * 2 <= total and not (plan.switches and remaining):
+        return f"without {names}, only {len(remaining)} of {total} members remain, which is not a majority"
     if plan.adds_member and not led and plan.replaced.host in hosts:
-        return f"{plan.replaced.name} is the member that is replaced"
-    first = [member.name for member in run if member.name in plan.first and member not in left]
-    if plan.kind == "start as is" and moved and first and not led and not _stand_ins(plan, hosts):
-        return f"{', '.join(first)} may hold the highest log, and the others have not joined yet"
+        return f"{plan.replaced.name} is the member being replaced"
+    lost_first = [member.name for member in participants if member.name in plan.first and member not in remaining]
+    if plan.kind == "start as is" and moved and lost_first and not led and not _stand_ins(plan, hosts):
+        return f"{', '.join(lost_first)} may have the most up-to-date WAL, and the other members have not joined yet"
     return ""
 
 
 def _down_before(plan: Plan) -> set[str]:
-    """The members of a cluster that lives which did not run when one of them was to be replaced."""
+    """Return the other cluster members that were already down when the replacement was planned."""
     listed = {name for name, _, url in (part.partition("=") for part in plan.joins.split(",")) if url}
     return listed - {member.config.name for member in plan.members}

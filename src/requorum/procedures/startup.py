@@ -1,4 +1,4 @@
-"""An orderly startup: who may be started as it is, and the plan for that. Pure (adr 33)."""
+"""Decide which members an orderly startup can start as is, and plan the startup."""
 
 from collections.abc import Collection, Iterator
 from dataclasses import dataclass, replace
@@ -20,13 +20,18 @@ from requorum.verdict.model import Verdict
 from requorum.verdict.recovery.start_as_is import why_not
 
 CLOCK_SECONDS = 300.0
-"""A clock that is further off is wrong, not merely unsynchronised: kubeadm and cfssl backdate certificates by as much."""
+"""The largest tolerated clock error, in seconds. kubeadm and cfssl backdate certificates by this amount."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Decision:
-    """``way``: the members in ``start`` are started as they are; or that takes a recovery's precautions; or nothing is started.
-    ``why`` says so in a sentence. Members that are ``left`` stay as they are, with the reason."""
+    """The decision on how to start a cluster.
+
+    - ``action``: ``start`` the members directly, ``recover`` them with a recovery's safeguards, or ``refuse``.
+    - ``reason``: the explanation for the operator.
+    - ``start``: the members to start as is.
+    - ``skipped``: (name, reason) for each member that is left untouched.
+    """
 
     way: Literal["start", "recover", "refuse"]
     why: str
@@ -35,177 +40,202 @@ class Decision:
 
 
 def decide(survey: Survey, verdict: Verdict, *, interrupted: bool, forced: bool) -> Decision:
-    """``interrupted``: a shutdown or a startup has not come to its end, so it was no disaster that stopped the members.
-    ``forced``: the operator says so, and the survey was stripped of its certificate."""
-    certificate, living = shutdown_record.in_force(survey.members), gates.living(survey)
+    """Decide whether to start the members directly, recover them, or refuse.
+
+    - ``interrupted``: whether a shutdown or startup is unfinished, which explains why the members are stopped.
+    - ``forced``: whether ``--force`` was given. If so, the caller has removed the shutdown record from the survey.
+    """
+    record, serving = shutdown_record.in_force(survey.members), gates.living(survey)
     changed = {
-        one.name: why
-        for one in survey.members
-        if certificate and (why := shutdown_record.contradiction(one, certificate))
+        member.name: reason
+        for member in survey.members
+        if record and (reason := shutdown_record.contradiction(member, record))
     }
-    if verdict.kind in (model.HEALTHY, model.REPLACE_MEMBERS) and not changed.keys() & living:
+    if verdict.kind in (model.HEALTHY, model.REPLACE_MEMBERS) and not changed.keys() & serving:
         down = {
-            one.name: changed.get(one.name) or _unfit(survey, one) for one in survey.members if one.name not in living
+            member.name: changed.get(member.name) or _unfit(survey, member)
+            for member in survey.members
+            if member.name not in serving
         }
         return Decision(
             way="start",
-            why="etcd was serving already",
-            start=tuple(name for name, why in down.items() if not why),
-            left=tuple((name, why) for name, why in down.items() if why),
+            why="etcd was already serving",
+            start=tuple(name for name, reason in down.items() if not reason),
+            left=tuple((name, reason) for name, reason in down.items() if reason),
         )
-    if certificate and changed:
-        told = "; ".join(f"{name}: {why}" for name, why in changed.items())
-        return Decision(way="refuse", why=f"not as the shutdown of {shutdown_record.when(certificate)} left it: {told}")
-    if by_hand := [member.name for member in survey.members if _fenced(member).startswith(BY_HAND)]:
-        return Decision(way="refuse", why=f"somebody has fenced {', '.join(by_hand)}: requorum fence --lift ends that")
-    everybody = tuple(member.name for member in survey.members)
-    plain = not living and not identities(survey).moved and not any(map(_fenced, survey.members))
+    if record and changed:
+        details = "; ".join(f"{name}: {reason}" for name, reason in changed.items())
+        return Decision(
+            way="refuse",
+            why=f"the disks do not match the shutdown record from {shutdown_record.when(record)}: {details}",
+        )
+    if manually_fenced := [member.name for member in survey.members if _fenced(member).startswith(BY_HAND)]:
+        return Decision(
+            way="refuse",
+            why=f"etcd was fenced manually on {', '.join(manually_fenced)}; run `requorum fence --lift` to lift the fence",
+        )
+    all_names = tuple(member.name for member in survey.members)
+    undisturbed = not serving and not identities(survey).moved and not any(map(_fenced, survey.members))
     as_is = verdict.kind == model.START_AS_IS and verdict.start is not None and not verdict.refusal
-    whole = as_is and verdict.start is not None and not verdict.start.left_behind
+    all_can_start = as_is and verdict.start is not None and not verdict.start.left_behind
     if (
-        plain
-        and whole
-        and certificate
-        and all(shutdown_record.unchanged(member, certificate) for member in survey.members)
+        undisturbed
+        and all_can_start
+        and record
+        and all(shutdown_record.unchanged(member, record) for member in survey.members)
     ):
-        which = f"the disks of {', '.join(everybody)} are" if verdict.unsurveyed else "every disk is"
-        why = f"{which} as the shutdown of {shutdown_record.when(certificate)} left {'them' if verdict.unsurveyed else 'it'}"
-        return Decision(way="start", why=why, start=everybody)
-    if plain and whole and (interrupted or forced):
-        return Decision(way="start", why="the disks can start as they are", start=everybody)
-    lacking = (
-        "the power-off certificate does not cover the disks as they are"
-        if certificate
-        else "no power-off certificate counts under --force"
+        subject = f"the disks of {', '.join(all_names)} are" if verdict.unsurveyed else "every disk is"
+        reason = f"{subject} unchanged since the shutdown of {shutdown_record.when(record)}"
+        return Decision(way="start", why=reason, start=all_names)
+    if undisturbed and all_can_start and (interrupted or forced):
+        return Decision(way="start", why="the members can start as is", start=all_names)
+    record_problem = (
+        "the shutdown record does not cover the current state of the disks"
+        if record
+        else "`--force` ignores any shutdown record"
         if forced
-        else "there is no power-off certificate"
+        else "no shutdown record was found"
     )
     if as_is:
-        return Decision(way="recover", why=f"{lacking}; the members can start as they are")
+        return Decision(way="recover", why=f"{record_problem}, but the members can start as is")
     if len(verdict.unsurveyed) >= len(survey.members):
         return Decision(
-            way="refuse", why=f"too few members without {', '.join(verdict.unsurveyed)}: switch more hosts on first"
+            way="refuse",
+            why=f"too few members are available without {', '.join(verdict.unsurveyed)}; power on more hosts first",
         )
-    return Decision(way="refuse", why=f"{lacking}, and the verdict is '{verdict.kind}': {verdict.summary}")
+    return Decision(way="refuse", why=f"{record_problem}, and the verdict is '{verdict.kind}': {verdict.summary}")
 
 
 def _fenced(member: MemberEvidence) -> str:
-    """The fence that is not a startup's to lift."""
-    by = "" if member.known_deployment is None else member.known_deployment.fenced_by
-    return "" if is_power_run(by) else by
+    """Return the owner of the member's fence, or an empty string if there is no fence or a startup may lift it."""
+    fence_owner = "" if member.known_deployment is None else member.known_deployment.fenced_by
+    return "" if is_power_run(fence_owner) else fence_owner
 
 
 def _unfit(survey: Survey, member: MemberEvidence) -> str:
-    """Why a member may not join a quorum that serves; empty where it may."""
+    """Return why a stopped member must not join the live cluster, or an empty string if it can."""
     if not shutdown.understood(member):
-        return "how it runs is not understood"
-    if by := _fenced(member):
-        return "it is fenced by hand" if by.startswith(BY_HAND) else f"it is fenced by run {by}"
+        return "cannot determine how the member is deployed"
+    if fence_owner := _fenced(member):
+        return (
+            "the member was fenced manually"
+            if fence_owner.startswith(BY_HAND)
+            else f"the member is fenced by run {fence_owner}"
+        )
     listed = {
-        (one.status.cluster_id, peer.id, peer.name)
-        for one in survey.members
-        if one.status and one.status.leader
-        for peer in one.status.members
+        (other.status.cluster_id, peer.id, peer.name)
+        for other in survey.members
+        if other.status and other.status.leader
+        for peer in other.status.members
     }
-    log = member.log
-    if listed and isinstance(log, LogEvidence) and (log.cluster_id, log.member_id, member.name) not in listed:
-        return "the cluster does not know its disk under this name"
-    # A startup without this member has closed the certificate; what its disk had then, it must still have.
-    last = shutdown_record.newest(survey.members)
-    then = last.disk(member.name) if last else None
-    same = then is not None and isinstance(log, LogEvidence) and then.member_id == log.member_id
+    wal = member.log
+    if listed and isinstance(wal, LogEvidence) and (wal.cluster_id, wal.member_id, member.name) not in listed:
+        return "the IDs in the member's WAL do not match any cluster member of that name"
+    # An earlier startup that skipped this member closed the shutdown record, but the disk must still match it.
+    record = shutdown_record.newest(survey.members)
+    recorded = record.disk(member.name) if record else None
+    same_member = recorded is not None and isinstance(wal, LogEvidence) and recorded.member_id == wal.member_id
     return (
         ahead.why(survey, member)
         or why_not(member)
-        or (shutdown_record.contradiction(member, last) if last and same else "")
+        or (shutdown_record.contradiction(member, record) if record and same_member else "")
     )
 
 
 def coming_up(survey: Survey) -> bool:
-    """Whether enough members are starting by themselves, as after a boot, that their disks had better be judged a
-    little later."""
+    """Return whether a majority is starting on its own, as after a reboot, and some members have no leader yet.
+
+    In that case the caller should wait before it evaluates the disks.
+    """
     kubelets = {
         host.name
         for host in survey.hosts
-        if any(one.unit == "kubelet.service" and one.active in ("active", "activating") for one in host.services)
+        if any(
+            service.unit == "kubelet.service" and service.active in ("active", "activating")
+            for service in host.services
+        )
     }
 
     def starts(member: MemberEvidence) -> bool:
-        by = member.deployment
-        pod = not isinstance(by, Unknown) and "kubelet.service" in by.units and not by.fenced_by
-        return runs_now(member) or (pod and member.host in kubelets and not why_not(member))
+        deployment = member.deployment
+        unfenced_pod = (
+            not isinstance(deployment, Unknown) and "kubelet.service" in deployment.units and not deployment.fenced_by
+        )
+        return runs_now(member) or (unfenced_pod and member.host in kubelets and not why_not(member))
 
     starting = sum(map(starts, survey.members))
     return len(gates.living(survey)) < starting >= majority(len(survey.members))
 
 
 def wrong_clocks(survey: Survey) -> dict[str, str]:
-    """The hosts whose clocks cannot be right, and why."""
+    """Map each host whose clock is wrong to a description of the error."""
     wrong = {
         host.name: (
-            f"its clock is {duration(abs(host.clock_ahead))} "
-            f"{'ahead of' if host.clock_ahead > 0 else 'behind'} this machine's"
+            f"the clock is {duration(abs(host.clock_ahead))} {'ahead of' if host.clock_ahead > 0 else 'behind'} "
+            "this machine's clock"
         )
         for host in survey.hosts
         if abs(host.clock_ahead) > CLOCK_SECONDS
     }
-    certificate = shutdown_record.in_force(survey.members)
+    record = shutdown_record.in_force(survey.members)
     for member in survey.members:
-        then = certificate and certificate.disk(member.name)
-        if then and member.clock and (back := then.clock - member.clock) > CLOCK_SECONDS:
-            wrong[member.host] = f"its clock stands {duration(back)} before the shutdown"
+        recorded = record and record.disk(member.name)
+        if recorded and member.clock and (seconds_back := recorded.clock - member.clock) > CLOCK_SECONDS:
+            wrong[member.host] = f"the clock is {duration(seconds_back)} earlier than it was at shutdown"
     return wrong
 
 
 def obstacles(survey: Survey, names: Collection[str]) -> Iterator[str]:
-    """What would keep these members from serving, or do harm at their start, other than their disks."""
+    """Yield the problems, other than disk contents, that would make starting the named members fail or cause harm."""
     members = [member for member in survey.members if member.name in names]
-    for why, hint in (
+    for reason, hint in (
         (settings.refusal(survey, members), versions.refusal(survey, members, as_is=True)) if members else ()
     ):
-        if why:
-            yield f"{why} ({hint})"
+        if reason:
+            yield f"{reason} ({hint})"
     if not any(map(shutdown.understood, survey.members)):
-        yield "of no member is it understood how it runs: requorum check --ready says why"
+        yield "cannot determine how any member is deployed; run `requorum check --ready` for details"
     for member in members:
         if not shutdown.understood(member):
-            yield f"how {member.name} runs is not understood"
+            yield f"cannot determine how {member.name} is deployed"
         yield from (f"{member.host}: {text}" for level, text in certificate_faults(member) if level == "danger")
-        if lost := [name for name in member.unresolved if name in settings.reached_at(survey)]:
-            yield f"{member.host}: {', '.join(lost)} does not resolve there"
+        if unresolved := [name for name in member.unresolved if name in settings.reached_at(survey)]:
+            yield f"{member.host} cannot resolve {', '.join(unresolved)}"
 
 
 def startup_plan(
     survey: Survey, verdict: Verdict, decision: Decision, power: Power, *, run: str, tools: str, ran: Collection[str]
 ) -> Plan:
-    """The plan for a decision to start. Nothing is done on the host of a member that is left: its kubelet might start it."""
-    certificate, left = shutdown_record.in_force(survey.members), dict(decision.left)
+    """Return the plan that carries out a decision to start.
+
+    The host of a skipped member is left untouched, because starting its kubelet could start the member too.
+    """
+    record, skipped = shutdown_record.in_force(survey.members), dict(decision.left)
     known = {member.name for member in survey.members if shutdown.understood(member)}
     roles = dict.fromkeys(known.intersection(gates.living(survey)), "keep") | dict.fromkeys(decision.start, "start")
     plan = shutdown.base_plan(survey, verdict, roles, run, tools, ran)
-    apart = {member.host for member in survey.members if member.name in left}
-    ends = {member.wal.last for member in survey.members if member.wal}
+    skipped_hosts = {member.host for member in survey.members if member.name in skipped}
+    wal_ends = {member.wal.last for member in survey.members if member.wal}
     plan = with_warnings(
         replace(
             plan,
             kind="startup",
             summary=decision.why,
-            power=replace(power, certificate=certificate),
-            hosts=tuple(host for host in plan.hosts if host.name not in apart),
-            first=verdict.start.first if verdict.start and len(ends) > 1 else (),
-            least_revision=max(
-                verdict.start.revision if verdict.start else 0, certificate.revision if certificate else 0
-            ),
+            power=replace(power, certificate=record),
+            hosts=tuple(host for host in plan.hosts if host.name not in skipped_hosts),
+            first=verdict.start.first if verdict.start and len(wal_ends) > 1 else (),
+            least_revision=max(verdict.start.revision if verdict.start else 0, record.revision if record else 0),
         ),
         (
             *(
                 Reason(
                     code="member-not-started",
                     subject=name,
-                    text=f"{name} and its host were not started ({why}): requorum survey says whether to type "
-                    f"requorum member replace {operand(name)}; then requorum startup again",
+                    text=f"{name} and the services on its host were not started ({reason}); run `requorum survey` "
+                    f"to see whether it needs `requorum member replace {operand(name)}`, then rerun "
+                    "`requorum startup`",
                 )
-                for name, why in left.items()
+                for name, reason in skipped.items()
             ),
             *(Reason(code="shutdown-record-ignored", text=text) for text in shutdown_record.odd_copies(survey)),
         ),
@@ -214,7 +244,10 @@ def startup_plan(
 
 
 def _stacked(plan: Plan) -> tuple[PlanHost, ...]:
-    """The hosts whose kubelet has to run for etcd, and would start the control plane with it; none while a quorum serves."""
+    """Return the hosts on which starting kubelet for etcd would also start the control plane.
+
+    The result is empty if a quorum is already serving.
+    """
     if any(member.role == "keep" for member in plan.members):
         return ()
     return tuple(plan.host(member.host) for member in plan.members if member.pod_image)
@@ -225,7 +258,10 @@ def _first(plan: Plan) -> tuple[PlanMember, ...]:
 
 
 def _rest(plan: Plan) -> tuple[PlanMember, ...]:
-    """Also one that serves: a shutdown may have fenced it, and not stopped it yet."""
+    """Return the members to start after the initial quorum.
+
+    This includes serving members that an interrupted shutdown fenced but did not stop.
+    """
     wanted = (member for member in plan.members if member.role == "start" or is_power_run(member.deployment.fenced_by))
     return tuple(member for member in wanted if member.name not in plan.first)
 
@@ -240,16 +276,16 @@ def _hosts(plan: Plan) -> tuple[PlanHost, ...]:
 
 STARTUP: recover.Outline = [
     ("lock every member", "lock", shutdown.members),
-    ("pin the pods' images, so that kubelet does not delete them", "pin images", _stacked),
-    ("keep the control plane back until etcd is proven", "stop services", _stacked),
-    ("bring etcd's programs where they are missing", "bring tools", _without_tools),
-    ("start a bare majority with the highest log", "switch on", _first),
-    ("wait until it has a leader", "wait for a leader", lambda plan: (None,) * bool(plan.first)),
+    ("pin the static pod images so that kubelet does not delete them", "pin images", _stacked),
+    ("keep the control plane stopped until etcd is verified", "stop services", _stacked),
+    ("copy etcd binaries to the hosts that lack them", "bring tools", _without_tools),
+    ("start a quorum with the most up-to-date WAL", "switch on", _first),
+    ("wait for the initial quorum to elect a leader", "wait for a leader", lambda plan: (None,) * bool(plan.first)),
     ("start etcd", "switch on", _rest),
-    ("prove: one revision, one hash, and all that was there before", "prove return", None),
-    ("start API servers, controller-managers, schedulers, kubelets", "start services", _hosts),
-    ("wait for the nodes, and uncordon what a shutdown has cordoned", "uncordon", None),
+    ("verify that revisions and hashes match and no data is missing", "prove return", None),
+    ("start the API servers, controller managers, schedulers and kubelets", "start services", _hosts),
+    ("wait for the nodes and uncordon those that the shutdown cordoned", "uncordon", None),
     ("wait for the workloads", "wait for workloads", None),
     ("unpin the images", "unpin images", _stacked),
-    ("unlock", "unlock", shutdown.members),
+    ("release the locks", "unlock", shutdown.members),
 ]
