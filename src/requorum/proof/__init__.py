@@ -1,1 +1,1 @@
-"""The proof after the fact: every member healthy, the same revision and hash everywhere, no alarm left unsaid."""
+"""Verify a running cluster's health, revisions, hashes and alarms, and check its readiness for a recovery."""

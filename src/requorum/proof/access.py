@@ -1,4 +1,4 @@
-"""Check the operator's etcd credentials before anything changes: against a serving member, or against the users in a db."""
+"""Check the operator's etcd credentials against a serving member or a db's users, before anything is changed."""
 
 import datetime
 import os
@@ -22,20 +22,23 @@ from requorum.survey.member.endpoint import CREDENTIALS_HINT, Denied, Endpoint
 from requorum.verdict.model import Source
 
 MAX_BCRYPT_COST = 16
-"""A host supplies the hash, and each step doubles the work. etcd's default is 10."""
+"""The highest accepted bcrypt cost. Hashes come from untrusted hosts, and each increment doubles the work.
+
+etcd's default cost is 10.
+"""
 _BCRYPT_BYTES = 72
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Problem:
-    """Why the credentials may not give root access."""
+    """A reason why the credentials may not grant root access to etcd."""
 
     kind: Literal["missing", "wrong", "unchecked"]
     text: str
 
 
 def require_root(members: Iterable[Endpoint]) -> None:
-    """Raise Refused if a serving member denies root access. The caller's own checks report members that do not answer."""
+    """Raise Refused if a serving member denies root access. Unresponsive members are left for the caller to report."""
     for member in members:
         try:
             if member.host.call(net.answers, member.config.endpoint):
@@ -47,7 +50,10 @@ def require_root(members: Iterable[Endpoint]) -> None:
 
 
 def gate_recovery(plan: Plan, survey: Survey, connections: Connections) -> Plan:
-    """Raise Refused for wrong credentials. Missing ones only add a warning: a lost password must not keep a cluster down."""
+    """Check the credentials for a recovery and return the plan. Raises Refused if they are wrong.
+
+    Missing or unverifiable credentials only add a warning, because a lost password must not keep a cluster down.
+    """
     problem = check_on_disk(survey, connections, plan.source)
     if problem is None:
         return plan
@@ -56,61 +62,67 @@ def gate_recovery(plan: Plan, survey: Survey, connections: Connections) -> Plan:
             problem.text,
             code="auth-failed",
             changed="nothing was changed",
-            hint="correct the credentials (a backup has the passwords of its own time); or omit them, ETCDCTL_USER and "
-            "ETCDCTL_PASSWORD included, to recover without comparing the members' hashes",
+            hint="correct the credentials (a backup contains the passwords from when it was taken); or omit "
+            "them, including ETCDCTL_USER and ETCDCTL_PASSWORD, to recover without comparing the members' "
+            "hashes",
         )
-    limits = ["compare the members' hashes", "save a snapshot"]
-    limits += ["clear the NOSPACE alarm"] if plan.full else []
-    limits += [f"add {member.name} again" for member in plan.members if member.rejoins]
-    limits += [f"update the peer URL of {member.name}" for member in plan.started if member.moved]
-    text = f"{problem.text}. Without root access, the recovery cannot {', '.join(limits[:-1])} or {limits[-1]}"
+    blocked_actions = ["compare the members' hashes", "save a snapshot"]
+    blocked_actions += ["clear the NOSPACE alarm"] if plan.full else []
+    blocked_actions += [f"re-add {member.name}" for member in plan.members if member.rejoins]
+    blocked_actions += [f"update the peer URL of {member.name}" for member in plan.started if member.moved]
+    text = f"{problem.text}. Without root access, the recovery cannot {', '.join(blocked_actions[:-1])} or {blocked_actions[-1]}"
     text += f"; {CREDENTIALS_HINT}" if problem.kind == "missing" else ""
     return add_warnings(plan, Reason(code="credentials-unconfirmed", text=text))
 
 
 def warn_if_missing(plan: Plan, connections: Connections, tell: Callable[[str], object]) -> None:
-    """Warn before a stored recovery plan runs without credentials. It may have been made with them."""
+    """Warn if a saved recovery plan needs credentials and none were given, even if they were given at planning time."""
     if plan.auth_enabled and plan.kind != "replace member" and connections[plan.members[0].host].credentials is None:
-        tell("warning: authentication is enabled and no credentials were given, so hashes may not be compared")
+        tell("warning: authentication is enabled and no credentials were given, so the hash comparison may be skipped")
 
 
 def check_on_disk(survey: Survey, connections: Connections, source: Source | None = None) -> Problem | None:
-    """Compare the credentials with the users that the cluster will start with. Return None if they fit, or are not needed."""
+    """Check the credentials against the users that the cluster will start with.
+
+    Return None if the credentials are valid or are not needed.
+    """
     store = user_store(survey, source)
     members = [(member.host, member.known_config) for member in survey.members if member.known_config]
     if not store.enabled or not members:
         return None
     host, config = connections[members[0][0]], members[0][1]
-    holder = connections[store.host] if store.host else LocalConnection()
-    if config.cert and not _check(Credentials(cert=config.cert), host, config, holder, store):
+    db_host = connections[store.host] if store.host else LocalConnection()
+    if config.cert and not _check(Credentials(cert=config.cert), host, config, db_host, store):
         return None
     if host.credentials is None:
         return Problem(kind="missing", text="authentication is enabled, and no credentials were given")
-    return _check(host.credentials, host, config, holder, store)
+    return _check(host.credentials, host, config, db_host, store)
 
 
 def _check(
-    login: Credentials, host: Connection, config: MemberConfig, holder: Connection, store: UserStore
+    login: Credentials, host: Connection, config: MemberConfig, db_host: Connection, store: UserStore
 ) -> Problem | None:
     subject = f"authentication is enabled, and {login.label}"
     if not store.final:
-        return Problem(kind="unchecked", text=f"{subject} cannot be checked yet: the WAL may change the db's users")
+        return Problem(
+            kind="unchecked", text=f"{subject} cannot be checked yet: unapplied WAL entries may change the users"
+        )
     try:
         name, fault = (login.user, "") if login.password else _certificate_user(login, host, config)
-        fault = fault or _user_fault(holder.call(users.read_user, store.path, name), name, login.password)
+        fault = fault or _user_fault(db_host.call(users.read_user, store.path, name), name, login.password)
     except (RequorumError, EtcdFileError, OSError, ValueError) as err:
         return Problem(kind="unchecked", text=f"{subject} cannot be checked yet: {err}")
     if not fault:
         return None
-    place = f"{store.host}:{store.path}" if store.host else store.path
-    text = f"{subject} gives no root access to the data in {place}: {fault}"
+    location = f"{store.host}:{store.path}" if store.host else store.path
+    text = f"{subject} does not grant root access to the data in {location}: {fault}"
     return Problem(kind="missing" if login.optional else "wrong", text=text)
 
 
 def _user_fault(user: users.User | None, name: str, password: str) -> str:
     """Return why a user has no root access, or an empty string. Raises ValueError for a hash that cannot be checked."""
     if user is None:
-        return f"there is no user {name!r}"
+        return f"the user {name!r} does not exist"
     if password and not (user.password_hash and _matches(password, user.password_hash)):
         return "the password is wrong"
     return "" if user.has_root_role else f"the user {name!r} lacks the root role"
@@ -126,7 +138,10 @@ def _matches(password: str, password_hash: bytes) -> bool:
 
 
 def _certificate_user(login: Credentials, host: Connection, config: MemberConfig) -> tuple[str, str]:
-    """Return a certificate's common name, and why etcd would not accept the certificate. Raises OSError or ValueError."""
+    """Return (common name, "") for the client certificate, or ("", reason) if etcd would reject it.
+
+    Raises OSError or ValueError if the certificate cannot be checked.
+    """
     from cryptography import x509  # slow to import
 
     if not config.endpoint.startswith(("https:", "unixs:")):
@@ -140,7 +155,7 @@ def _certificate_user(login: Credentials, host: Connection, config: MemberConfig
     if config.ca:
         trusted = x509.load_pem_x509_certificates(host.call(files.read_file, Path(config.ca)))
         if not {link.issuer for link in chain} & {authority.subject for authority in trusted}:
-            # Only a doubt: this file verifies the server, which may trust other authorities for its clients.
-            raise ValueError(f"its issuer is not in {config.ca}")
+            # Inconclusive: this CA file verifies the server, which may trust other CAs for its clients.
+            raise ValueError(f"the certificate's issuer is not in {config.ca}")
     names = chain[0].subject.get_attributes_for_oid(x509.NameOID.COMMON_NAME)
     return (str(names[-1].value), "") if names else ("", "the certificate has no common name")

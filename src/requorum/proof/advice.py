@@ -1,7 +1,7 @@
-"""What to do about a member that does not serve while others do. Pure.
+"""Advise on members that are down while others are serving.
 
-"Replace it" is right for most; it is the step that loses everything where the stopped disk is the last that holds what was
-acknowledged, or where those that serve are not what they seem.
+Replacing such a member is usually right. However, it loses data if the stopped disk has the only copy of acknowledged
+writes, or if the serving members are not the original cluster.
 """
 
 from requorum import shellwords
@@ -20,13 +20,15 @@ from requorum.verdict.recovery.start_as_is import why_not
 
 
 def about_quorum(survey: Survey, verdict: Verdict, fault: str) -> tuple[Finding, ...]:
-    """Whether quorum holds, and what to do about each member that does not serve; ``fault`` is what sets those apart that
-    do."""
+    """Return findings on the cluster's quorum and on each member that is not serving.
+
+    ``fault`` describes a mismatch among the serving members, or is empty.
+    """
     serving = [member for member in survey.members if member.status and member.status.leader]
     missing = [member for member in survey.members if member not in serving]
-    out: list[Finding] = []
+    findings: list[Finding] = []
     if verdict.kind == model.REPLACE_MEMBERS:
-        out.append(
+        findings.append(
             Finding(
                 code="member-not-serving",
                 level="danger",
@@ -35,33 +37,38 @@ def about_quorum(survey: Survey, verdict: Verdict, fault: str) -> tuple[Finding,
                 + ("" if fault else _replacing(survey, verdict, missing)),
             )
         )
-    elif verdict.kind == model.START_AS_IS and not serving and (last := shutdown_record.in_force(survey.members)):
-        text = f"no member serves, and no startup has followed the shutdown of {shutdown_record.when(last)}: requorum startup"
-        out.append(Finding(code="shut-down", level="danger", subject="cluster", text=text))
+    elif verdict.kind == model.START_AS_IS and not serving and (record := shutdown_record.in_force(survey.members)):
+        text = (
+            f"no member is serving, and no startup has run since the shutdown of {shutdown_record.when(record)}; run "
+            "`requorum startup` to start the cluster"
+        )
+        findings.append(Finding(code="shut-down", level="danger", subject="cluster", text=text))
     elif verdict.kind != model.HEALTHY:
-        lives = f" ({who_leads([member.name for member in serving])})" if serving else ""
-        lost = "" if serving and verdict.rule != "F" else "quorum is lost: "
-        code: FindingCode = "quorum-lost" if lost else "quorum-in-doubt"
-        hidden = [member for member in missing if member.reachable and not_seen(survey, member)]
-        if lost and len(serving) + len(hidden) >= majority(len(survey.members)):
-            code, lost = "quorum-unknown", "whether quorum holds cannot be told: "
-        out.append(Finding(code=code, level="danger", subject="cluster", text=f"{lost}{verdict.summary}{lives}"))
+        leader_note = f" ({who_leads([member.name for member in serving])})" if serving else ""
+        prefix = "" if serving and verdict.rule != "F" else "quorum is lost: "
+        code: FindingCode = "quorum-lost" if prefix else "quorum-in-doubt"
+        uninspected = [member for member in missing if member.reachable and not_seen(survey, member)]
+        if prefix and len(serving) + len(uninspected) >= majority(len(survey.members)):
+            code, prefix = "quorum-unknown", "cannot determine whether the cluster has quorum: "
+        findings.append(
+            Finding(code=code, level="danger", subject="cluster", text=f"{prefix}{verdict.summary}{leader_note}")
+        )
     for member in missing:
-        if why := ahead.why(survey, member) or of_another_cluster(survey, member):
+        if reason := ahead.why(survey, member) or of_another_cluster(survey, member):
             code = "stopped-disk-ahead" if ahead.why(survey, member) else "other-cluster"
-            out.append(Finding(code=code, level="danger", subject=member.name, text=why))
+            findings.append(Finding(code=code, level="danger", subject=member.name, text=reason))
     newest = max((member.status.revision for member in serving if member.status), default=0)
     if serving and newest < survey.seen_revision:
         text = (
-            f"revision {survey.seen_revision} was served once, and the cluster is at revision {newest}: it lacks what came "
-            f"in between; keep every disk as it is"
+            f"writes are missing: the cluster once served revision {survey.seen_revision} but is now at "
+            f"revision {newest}; do not modify any disk"
         )
-        out.append(Finding(code="revision-ahead", level="danger", subject="cluster", text=text))
-    return tuple(out)
+        findings.append(Finding(code="revision-ahead", level="danger", subject="cluster", text=text))
+    return tuple(findings)
 
 
 def to_replace(survey: Survey, verdict: Verdict) -> list[str]:
-    """The members that cannot start on their disks while quorum holds, and hold nothing that the others lack."""
+    """Return the members of a cluster with quorum that cannot start from their disks and hold no unique data."""
     return [
         member.name
         for member in (survey.members if verdict.kind == model.REPLACE_MEMBERS else ())
@@ -72,9 +79,10 @@ def to_replace(survey: Survey, verdict: Verdict) -> list[str]:
 
 
 def way_back(survey: Survey, verdict: Verdict, name: str, tools: str = "") -> tuple[str, ...]:
-    """Return the words of the command that brings back a member: a replacement only if that would not be refused.
+    """Return the requorum arguments to suggest for bringing a member back.
 
-    ``tools`` is the folder with etcd's programs that the operator named, if any.
+    A replacement is suggested only if it would pass its safety checks. ``tools`` is the operator's directory of etcd
+    binaries, if any.
     """
     if not gates.living(survey):
         recoverable = verdict.kind in (model.START_AS_IS, model.REBUILD)
@@ -87,50 +95,54 @@ def way_back(survey: Survey, verdict: Verdict, name: str, tools: str = "") -> tu
 
 
 def _replacing(survey: Survey, verdict: Verdict, missing: list[MemberEvidence]) -> str:
-    """Name the first replacement that would begin. A member with a sound disk may need one too, if its etcd keeps failing."""
+    """Return advice to replace the first member in ``missing`` that can be replaced, or an empty string.
+
+    Even a member with an intact disk may need replacing if its etcd keeps failing.
+    """
     for member in missing:
-        words = way_back(survey, verdict, member.name)
-        if words[0] == "member" and not of_another_cluster(survey, member):
+        arguments = way_back(survey, verdict, member.name)
+        if arguments[0] == "member" and not of_another_cluster(survey, member):
             condition = f"if {member.name} does not stay up, run" if member.name in verdict.startable else "run"
-            return f"; {condition}: {shellwords.requorum(*words)}"
+            return f"; {condition} `{shellwords.requorum(*arguments)}`"
     return ""
 
 
 def _summary(
     survey: Survey, verdict: Verdict, serving: list[MemberEvidence], missing: list[MemberEvidence], fault: str
 ) -> str:
-    """The verdict's own words, unless they say to replace a member that must be kept as it is."""
-    kept = [member.name for member in missing if ahead.why(survey, member) or of_another_cluster(survey, member)]
-    if not fault and not kept:
+    """Return the verdict's summary, or a more cautious one if replacing a member could lose data."""
+    to_keep = [member.name for member in missing if ahead.why(survey, member) or of_another_cluster(survey, member)]
+    if not fault and not to_keep:
         return verdict.summary
     names = ", ".join(member.name for member in missing)
-    first = f"{len(serving)} members serve and have a leader, {names or 'none'} does not"
-    return f"{first}; " + (
-        "those that serve differ" if fault else f"what {', '.join(kept)} holds must be looked at first"
+    overview = f"{len(serving)} members are serving and have a leader (not serving: {names or 'none'})"
+    return f"{overview}; " + (
+        "the serving members disagree with each other" if fault else f"inspect the data on {', '.join(to_keep)} first"
     )
 
 
 def of_another_cluster(survey: Survey, member: MemberEvidence) -> str:
-    """What to ask where a cluster of one serves beside a disk that is of another cluster, with more voters; else empty.
+    """Return a warning if a single-member cluster is serving and this member's disk is from another, larger cluster.
 
-    It may have been rebuilt on one node on purpose, or founded or restored beside the others by mistake: nobody but the
-    operator knows which.
+    Only the operator knows whether the live cluster was created deliberately. Return an empty string in all other
+    cases.
     """
     serving = [other.status for other in survey.members if other.status and other.status.leader]
-    log = member.wal if member.wal else None
+    wal = member.wal if member.wal else None
     if (
-        log is None
-        or not log.voter_sets
-        or not log.cluster_id
-        or any(live.cluster_id == log.cluster_id for live in serving)
+        wal is None
+        or not wal.voter_sets
+        or not wal.cluster_id
+        or any(status.cluster_id == wal.cluster_id for status in serving)
     ):
         return ""
-    voters = log.voter_sets[-1].voters
-    if len(voters) < 2 or any(len(live.members) != 1 for live in serving) or not serving:
+    voters = wal.voter_sets[-1].voters
+    if len(voters) < 2 or any(len(status.members) != 1 for status in serving) or not serving:
         return ""
     return (
-        f"its disk is of a cluster of {len(voters)} voters (id {log.cluster_id:x}), and what serves is another cluster, with "
-        f"one member (id {serving[0].cluster_id:x}): was that rebuilt on purpose (then the others "
-        f"join it anew, one by one), or founded or restored beside them? Compare the data dirs first: requorum survey "
-        f"DATA-DIR…; keep every disk until you know"
+        f"the disk belongs to a cluster of {len(voters)} voters (ID {wal.cluster_id:x}), but a different "
+        f"single-member cluster is serving (ID {serving[0].cluster_id:x}). If you rebuilt that cluster "
+        "deliberately, add the other members to it one at a time. Otherwise it was bootstrapped or restored by "
+        "mistake. First run `requorum survey DATA-DIR…` to compare the data dirs, and keep every disk until "
+        "you are sure"
     )

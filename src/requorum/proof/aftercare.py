@@ -1,4 +1,4 @@
-"""Kubernetes' own data is looked at before its pods come back (:mod:`requorum.kubernetes.aftercare`)."""
+"""Inspect the Kubernetes data in etcd before the pods restart. See :mod:`requorum.kubernetes.aftercare`."""
 
 import base64
 from functools import partial
@@ -12,20 +12,22 @@ from requorum.survey.member.endpoint import Denied
 
 
 def look(member: Asked) -> tuple[str, ...]:
-    """What is worth knowing before pods come back; nothing where etcd holds no Kubernetes."""
+    """Return notes on webhooks and stale API server leases that could hinder the restart of Kubernetes."""
     try:
-        masters, *hooks = parallel_map(partial(_get, member), [MASTERS, *(f"{REGISTRY}{kind}/" for kind in WEBHOOKS)])
+        masters, *webhooks = parallel_map(
+            partial(_get, member), [MASTERS, *(f"{REGISTRY}{kind}/" for kind in WEBHOOKS)]
+        )
         leases = _leases(member) if masters else set()
     except (commands.ProgramError, Denied, KeyError, TypeError, ValueError) as err:
-        return (f"not checked for Kubernetes webhooks and stale API server leases: {err}",)
-    notes = [note for some in hooks for key, kv in some for note in webhook_notes(key, _value(kv))]
+        return (f"could not check for Kubernetes webhooks and stale API server leases: {err}",)
+    notes = [note for pairs in webhooks for key, kv in pairs for note in webhook_notes(key, _value(kv))]
     notes += [master_note(key, member.flags) for key, kv in masters if int(kv.get("lease", 0)) not in leases]
     return tuple(notes)
 
 
 def _get(member: Asked, prefix: str) -> list[tuple[str, dict[str, Any]]]:
-    answer = member.json(["get", prefix, "--prefix"])
-    return [(base64.b64decode(pair["key"]).decode(errors="replace"), pair) for pair in answer.get("kvs") or []]
+    response = member.json(["get", prefix, "--prefix"])
+    return [(base64.b64decode(pair["key"]).decode(errors="replace"), pair) for pair in response.get("kvs") or []]
 
 
 def _value(kv: dict[str, Any]) -> bytes:
@@ -33,5 +35,5 @@ def _value(kv: dict[str, Any]) -> bytes:
 
 
 def _leases(member: Asked) -> set[int]:
-    answer = member.json(["lease", "list"])
-    return {int(lease["id"]) for lease in answer.get("leases") or []}
+    response = member.json(["lease", "list"])
+    return {int(lease["id"]) for lease in response.get("leases") or []}

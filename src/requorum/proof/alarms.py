@@ -1,4 +1,4 @@
-"""etcd's alarms: while one stands, etcd refuses every write. What each means, and the way out of it. Pure."""
+"""Parse etcd's alarms and explain how to clear them. etcd rejects writes while an alarm is active."""
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
@@ -7,19 +7,19 @@ from typing import Any
 NOSPACE, CORRUPT = "NOSPACE", "CORRUPT"
 _KINDS = {1: NOSPACE, 2: CORRUPT}
 LONG_TIMEOUT = "--command-timeout=1h"
-"""For requests whose time grows with the db. By default etcdctl gives up after 5 s, while the member keeps working."""
+"""The etcdctl flag for slow requests. By default etcdctl gives up after 5 s, although the member keeps working."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Alarm:
-    """An alarm that stands. The member that raised it may have left the cluster since: the alarm stays."""
+    """An active alarm. It stays active even if the member that raised it leaves the cluster."""
 
     kind: str
     member_id: int
 
 
 def read(answer: Mapping[str, Any]) -> tuple[Alarm, ...]:
-    """What ``etcdctl alarm list`` answers."""
+    """Parse the JSON output of ``etcdctl alarm list``."""
     return tuple(
         Alarm(
             kind=_KINDS.get(int(alarm.get("alarm", 0)), str(alarm.get("alarm"))),
@@ -30,33 +30,34 @@ def read(answer: Mapping[str, Any]) -> tuple[Alarm, ...]:
 
 
 def way_out(alarms: Sequence[Alarm], names: Mapping[int, str], etcdctl: str, revision: int) -> str:
-    """Why the cluster refuses writes, and what to type; empty where no alarm stands.
+    """Explain why the cluster rejects writes and how to fix it. Return an empty string if no alarm is active.
 
-    ``names`` are the members of now by their ids, ``etcdctl`` is the command line that asks one of them, ``revision`` the
-    one to compact to.
+    - ``names``: the names of the current members, by ID.
+    - ``etcdctl``: the etcdctl command with the flags to connect to a member.
+    - ``revision``: the revision to compact to.
     """
     corrupt = [alarm for alarm in alarms if alarm.kind != NOSPACE]
     if corrupt:
         return (
-            f"etcd refuses every write: {_raised(corrupt, names)}. The members that serve were compared and hold the same "
-            f"data. requorum never disarms this alarm: look whether that data is right (a backup, another disk), then type: "
-            f"`{etcdctl} alarm disarm`"
+            f"etcd rejects all writes: {_raised(corrupt, names)}. The serving members were compared and have "
+            "the same data. requorum never disarms this alarm. Check the data against a backup or another "
+            f"disk, then run `{etcdctl} alarm disarm`"
         )
     if alarms:
         slow = f"{etcdctl} {LONG_TIMEOUT}"  # per member: defrag --cluster moves on to the next one after a timeout
         return (
-            f"etcd refuses every write: {_raised(alarms, names)}, a db has used up its quota. requorum maintain "
-            f"makes room; or type, in this order: "
-            f"`{slow} compact --physical {revision}`, `{slow} defrag --cluster`, `{slow} alarm disarm`. If the alarm comes back, "
-            f"raise quota-backend-bytes, restart the members one after the other, and disarm it again"
+            f"etcd rejects all writes because a db reached its quota: {_raised(alarms, names)}. Run "
+            "`requorum maintain` to free space, or run these commands in order: "
+            f"`{slow} compact --physical {revision}`, `{slow} defrag --cluster`, `{slow} alarm disarm`. If the "
+            "alarm returns, raise quota-backend-bytes, restart the members one at a time, and disarm it again"
         )
     return ""
 
 
 def _raised(alarms: Sequence[Alarm], names: Mapping[int, str]) -> str:
-    """Which alarms stand, and who raised them."""
-    who = [
-        f"{alarm.kind} of {names.get(alarm.member_id) or f'{alarm.member_id:x}, which is no member any more'}"
+    """Describe the active alarms and the members that raised them."""
+    labels = [
+        f"{alarm.kind} (raised by {names.get(alarm.member_id) or f'former member {alarm.member_id:x}'})"
         for alarm in alarms
     ]
-    return f"the alarm{'s' if len(who) > 1 else ''} {', '.join(who)} {'stand' if len(who) > 1 else 'stands'}"
+    return f"the alarm{'s' if len(labels) > 1 else ''} {', '.join(labels)} {'are' if len(labels) > 1 else 'is'} active"

@@ -1,4 +1,4 @@
-"""Could this cluster be recovered right now, and is it well? What a survey of a live cluster says, judged. Pure."""
+"""Evaluate the survey of a live cluster for health and recoverability."""
 
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
@@ -19,23 +19,27 @@ from requorum.warning_codes import WarningCode
 State = Literal["ok", "warning", "critical"]
 QUOTA_WARNING = 0.8
 COPIES = 3
-"""A recovery needs room for so many copies of the db: the bench's, the snapshot, the restored one."""
-SET_CLOCK = " (chronyc tracking tells why, chronyc makestep sets it)"
+"""The number of db copies that a recovery needs space for: the temporary etcd's, the snapshot and the restored db."""
+SET_CLOCK = " (run `chronyc tracking` to diagnose the clock, or `chronyc makestep` to set it)"
 _OF_PROOF: dict[WarningCode, FindingCode] = {
     "member-behind": "member-behind",
     "peer-url-changed": "peer-url-changed",
 }
-"""The code of the finding for each warning that a comparison of running members can give."""
+"""The finding code for each warning code that comparing the running members can produce."""
 NEW = (
-    "initial-cluster-state is new: a member whose data dir is ever wiped, or not mounted, may found an empty cluster instead "
-    "of refusing to start; requorum harden sets it to existing"
+    "initial-cluster-state is 'new', so a member whose data dir is wiped or not mounted may bootstrap an empty "
+    "cluster instead of refusing to start; run `requorum harden` to set it to 'existing'"
 )
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Check:
-    """What was found. ``state``: ok, warning or critical. ``accepted`` are the warnings that the inventory silences;
-    ``ready_at`` is when ``check --ready`` was last done on this machine (UTC, empty: never), ``ready_state`` how it came out."""
+    """The report of ``requorum check``.
+
+    - ``accepted``: the inventory entries that silenced a warning.
+    - ``ready_at``: when ``check --ready`` last ran on this machine, in UTC, or empty if it never has.
+    - ``ready_state``: the result of that readiness check.
+    """
 
     schema: Literal["requorum/Check/v1"] = "requorum/Check/v1"
     cluster: str
@@ -60,25 +64,30 @@ def judge(
     more: Sequence[Finding] = (),
     differ: bool = False,
 ) -> Check:
-    """``proof`` is the comparison of the members that serve, ``fault`` why there is none, and ``level`` how bad that is. ``more``
-    is what no survey tells. ``differ``: the fault is that the members hold different data."""
+    """Combine the survey, the verdict and the comparison of the serving members into a report.
+
+    - ``proof``: the result of the comparison, or None if there is none.
+    - ``fault``, ``level``: why the comparison failed, and the severity of that failure.
+    - ``differ``: whether it failed because the members have different data.
+    - ``extra_findings``: findings from outside the survey.
+    """
     findings = [
         replace(finding, text=finding.text + _remedy(finding, survey))
         for finding in verdict.findings
         if finding.code != "process-holds-files"
     ]
-    wrong: list[tuple[FindingCode, Level, str]] = [
+    problems: list[tuple[FindingCode, Level, str]] = [
         ("live-data-differs" if differ else "members-not-compared", level, fault),
         ("alarm-active", "danger", proof.refuses_writes if proof else ""),
     ]
-    first = [Finding(code=code, level=how, subject="cluster", text=text) for code, how, text in wrong if text]
-    findings = [*first, *advice.about_quorum(survey, verdict, fault if level == "danger" else ""), *findings]
+    cluster_findings = [
+        Finding(code=code, level=severity, subject="cluster", text=text) for code, severity, text in problems if text
+    ]
+    findings = [*cluster_findings, *advice.about_quorum(survey, verdict, fault if level == "danger" else ""), *findings]
     findings += health.not_serving(survey, proof)
     for warning in reasons_of(proof) if proof else ():
-        if (
-            warning.code == "member-not-serving"
-        ):  # the proof cannot tell a member that is down from one that was not asked
-            continue
+        if warning.code == "member-not-serving":
+            continue  # already reported above, without the members that were never queried
         findings.append(
             Finding(
                 code=_OF_PROOF.get(warning.code, "members-not-compared"),
@@ -90,12 +99,12 @@ def judge(
     for member in survey.members:
         findings += _member(member, survey)
     findings += _lesser_faults(survey)
-    if new := founding(survey):
+    if bootstrapping := founding(survey):
         findings.append(
             Finding(
                 code="initial-cluster-state-new",
                 level="warning",
-                subject=", ".join(member.name for member in new),
+                subject=", ".join(member.name for member in bootstrapping),
                 text=NEW,
                 name="initial-cluster-state",
             )
@@ -129,7 +138,7 @@ def _remedy(finding: Finding, survey: Survey) -> str:
 
 
 def _lesser_faults(survey: Survey) -> list[Finding]:
-    """Mention the etcd bugs that do not justify a warning, once for each version in use."""
+    """Return info-level findings for the minor known bugs of each etcd version in use."""
     running = {member.status.version for member in survey.members if member.status}
     return [
         Finding(
@@ -141,83 +150,98 @@ def _lesser_faults(survey: Survey) -> list[Finding]:
 
 
 def founding(survey: Survey) -> list[MemberEvidence]:
-    """The members that would found a cluster on an empty data dir."""
+    """Return the members that would bootstrap a new cluster if their data dir were empty."""
     return [member for member in survey.members if member.known_config and member.known_config.state == "new"]
 
 
 def without_accepted(
     findings: Sequence[Finding], accepted: Sequence[Accepted]
 ) -> tuple[list[Finding], tuple[Accepted, ...]]:
-    """The findings that are left, and the entries that silenced the others. A danger is never silenced."""
-    names = {one.name for one in accepted if one.name}
+    """Return the findings without the accepted warnings, and the entries that matched. Dangers are never silenced."""
+    names = {entry.name for entry in accepted if entry.name}
     silenced = [finding for finding in findings if finding.level == "warning" and finding.name in names]
-    used = tuple(one for one in accepted if any(finding.name == one.name for finding in silenced))
+    used = tuple(entry for entry in accepted if any(finding.name == entry.name for finding in silenced))
     return [finding for finding in findings if finding not in silenced], used
 
 
 def state_of(findings: Sequence[Finding]) -> State:
-    """The worst that was found."""
+    """Return the overall state, which the most severe finding determines."""
     levels = {finding.level for finding in findings}
     return "critical" if "danger" in levels else "warning" if "warning" in levels else "ok"
 
 
 def _well(survey: Survey, proof: Proof | None) -> str:
     count = len(survey.members)
-    what = f"{count} members serve one revision with one hash" if proof and count > 1 else "it serves"
-    return f"{what}, and could be recovered"
+    status = (
+        f"{count} members are serving with the same revision and hash" if proof and count > 1 else "etcd is serving"
+    )
+    return f"{status}, and the cluster is recoverable"
 
 
 def _member(member: MemberEvidence, survey: Survey) -> list[Finding]:
-    out = []
+    findings = []
 
-    def say(code: FindingCode, name: str, text: str) -> None:
-        out.append(Finding(code=code, level="warning", subject=member.name, text=text, name=name))
+    def warn(code: FindingCode, name: str, text: str) -> None:
+        findings.append(Finding(code=code, level="warning", subject=member.name, text=text, name=name))
 
     if text := shutdown.restart_fails(member, survey):
-        say("restart-would-fail", "", text)
-    config, place = member.config, member.place
+        warn("restart-would-fail", "", text)
+    config, layout = member.config, member.place
     if isinstance(config, MemberConfig):
-        db = getattr(member.db, "file_size", 0)
-        if 0 < QUOTA_WARNING * config.quota < (counted := getattr(member.db, "total_size", 0)):
-            say(
+        file_size = getattr(member.db, "file_size", 0)
+        if 0 < QUOTA_WARNING * config.quota < (total_size := getattr(member.db, "total_size", 0)):
+            warn(
                 "quota-nearly-full",
                 "quota",
-                f"its db is {counted >> 20} MiB of a quota of {config.quota >> 20} MiB: requorum maintain",
+                f"the db uses {total_size >> 20} MiB of its {config.quota >> 20} MiB quota; run "
+                "`requorum maintain` to free space",
             )
-        if isinstance(place, DiskLayout) and place.free < COPIES * db:
-            say(
+        if isinstance(layout, DiskLayout) and layout.free < COPIES * file_size:
+            warn(
                 "no-space",
                 "room",
-                f"{place.free >> 20} MiB free beside the data: a recovery needs {COPIES * db >> 20} MiB",
+                f"the data disk has only {layout.free >> 20} MiB free, but a recovery needs {COPIES * file_size >> 20} "
+                "MiB",
             )
-    if isinstance(place, Unknown) and member.reachable:
-        say("layout-unknown", "layout", f"it could not be recovered as it lies: {place.unknown}")
+    if isinstance(layout, Unknown) and member.reachable:
+        warn(
+            "layout-unknown",
+            "layout",
+            f"a recovery would be refused because the directory layout is unknown: {layout.unknown}",
+        )
     if isinstance(member.tools, Unknown) and member.reachable:
-        say("binaries-missing", "programs", f"etcd's programs would have to be brought along: {member.tools.unknown}")
+        warn(
+            "binaries-missing",
+            "programs",
+            f"a recovery would need etcd binaries from another machine: {member.tools.unknown}",
+        )
     if member.status:
         version = member.status.version
-        if version != survey.etcd_version and (faults := versions.serious_faults(version)):  # that one is told of all
-            say(
+        # Bugs in the survey's own etcd version are reported once for the whole cluster.
+        if version != survey.etcd_version and (faults := versions.serious_faults(version)):
+            warn(
                 "known-etcd-bugs",
                 "known-faults",
-                f"etcd {version}: {'; '.join(faults)}: upgrade to {versions.mended_in(version)} or newer",
+                f"etcd {version}: {'; '.join(faults)}; upgrade to {versions.mended_in(version)} or later",
             )
         if member.status.next_at and isinstance(config, MemberConfig):
-            say(
+            warn(
                 "config-changed",
                 "endpoint-changed",
-                f"it answers at {config.endpoint}, and its configuration says {member.status.next_at}: changed since its start?",
+                f"the member responds at {config.endpoint} but is configured for {member.status.next_at}; the "
+                "configuration may have changed since etcd started",
             )
         if member.status.learner:
-            say(
+            warn(
                 "learner",
                 "learner",
-                f"it is a learner still: promote it (etcdctl member promote {member.status.member_id:x})",
+                f"the member is still a learner; run `etcdctl member promote {member.status.member_id:x}` to "
+                "promote it",
             )
     if isinstance(member.tools, Binaries) and not member.tools.can_bump:
-        say(
+        warn(
             "no-revision-bump",
             "no-revision-bump",
-            f"a restore does not raise the revision with etcd {member.tools.version} (from 3.5.10 on it does)",
+            f"etcd {member.tools.version} cannot bump the revision during a restore (3.5.10 or later can)",
         )
-    return out
+    return findings

@@ -1,4 +1,4 @@
-"""How a cluster that serves stands: its margin, who is listed and who answers, its last shutdown and its last backup. Pure."""
+"""Report a live cluster's failure tolerance, membership problems, last shutdown and last backup."""
 
 import datetime
 from collections.abc import Iterator, Sequence
@@ -22,18 +22,21 @@ OLD_BACKUP = datetime.timedelta(days=7)
 
 
 def findings(survey: Survey, verdict: Verdict | None = None) -> Iterator[Finding]:
-    """Nothing where no member lists the others."""
+    """Yield the health findings for a live cluster, or nothing if no serving member returned a member list."""
     if not (listed := _listed(survey)):
         return
-    strangers = _not_in_inventory(survey, listed)
-    for peer in strangers:
-        text = f"not in the inventory, so it was not checked: add its host (peer URL {', '.join(peer.peer_urls)})"
+    unchecked = _not_in_inventory(survey, listed)
+    for peer in unchecked:
+        text = (
+            "the member was not checked because it is not in the inventory; add its host (peer URL "
+            f"{', '.join(peer.peer_urls)})"
+        )
         yield Finding(code="member-not-surveyed", level="warning", subject=peer.name, text=text)
-    yield _margin(listed, _serving(survey), {peer.id for peer in strangers})
+    yield _margin(listed, _serving(survey), {peer.id for peer in unchecked})
     for peer in (peer for peer in listed if not peer.name):
-        role = "a learner" if peer.learner else "a voter, and counts against the quorum"
-        way = _way_for_unstarted(survey, verdict or decide(survey), peer)
-        text = f"{peer.id:x} ({', '.join(peer.peer_urls)}) was added and has never started; it is {role}; {way}"
+        role = "a learner" if peer.learner else "a voter, so it counts toward the quorum size"
+        hint = _way_for_unstarted(survey, verdict or decide(survey), peer)
+        text = f"member {peer.id:x} ({', '.join(peer.peer_urls)}) was added but has never started; it is {role}; {hint}"
         yield _of_cluster("member-unstarted", "warning", "unstarted", text)
     for member in survey.members:
         if text := _stranger(member, listed):
@@ -43,33 +46,39 @@ def findings(survey: Survey, verdict: Verdict | None = None) -> Iterator[Finding
 
 
 def not_serving(survey: Survey, proof: Proof | None) -> Iterator[Finding]:
-    """Report the listed members that the proof misses, except those that were not asked because the inventory lacks them."""
-    missed = [reason for reason in (reasons_of(proof) if proof else ()) if reason.code == "member-not-serving"]
+    """Yield a finding for listed members that are not serving. Members outside the inventory are ignored."""
+    warnings = [reason for reason in (reasons_of(proof) if proof else ()) if reason.code == "member-not-serving"]
     listed = _listed(survey)
-    if missed and (strangers := _not_in_inventory(survey, listed)):
-        answering = {member.status.member_id for member in survey.members if member.status and member.status.leader}
+    if warnings and (unchecked := _not_in_inventory(survey, listed)):
+        serving_ids = {member.status.member_id for member in survey.members if member.status and member.status.leader}
         down = sorted(
-            peer.name or f"{peer.id:x}" for peer in listed if peer.id not in answering and peer not in strangers
+            peer.name or f"{peer.id:x}" for peer in listed if peer.id not in serving_ids and peer not in unchecked
         )
-        missed = [replace(missed[0], text=f"members that do not serve: {', '.join(down)}")] if down else []
-    for reason in missed:
+        warnings = [replace(warnings[0], text=f"members that are not serving: {', '.join(down)}")] if down else []
+    for reason in warnings:
         yield _of_cluster("member-not-serving", "warning", "", reason.text)
 
 
 def _way_for_unstarted(survey: Survey, verdict: Verdict, peer: Peer) -> str:
-    """Advise as ``status`` does if the member has a host. requorum has no command for one that has none."""
+    """Return advice for a member that was added but never started.
+
+    The advice matches that of ``requorum status``. A member without a host needs etcdctl instead.
+    """
     host = next((node.host for node in names.of_survey(survey).nodes if peer.id in node.ids), "")
     member = next((member for member in survey.members if member.host == host), None)
     if not host or (member is not None and serves(member)):
-        return f"no host of the inventory is set up for it: start it, or run: etcdctl member remove {peer.id:x}"
+        return (
+            "no host in the inventory is configured for this member; start it, or run "
+            f"`etcdctl member remove {peer.id:x}` to remove it"
+        )
     if member is None or not member.reachable:
-        return f"when {host} is back, run: {shellwords.requorum('member', 'replace', host)}"
-    return f"run: {shellwords.requorum(*advice.way_back(survey, verdict, member.name))}"
+        return f"when {host} is back, run `{shellwords.requorum('member', 'replace', host)}`"
+    return f"run `{shellwords.requorum(*advice.way_back(survey, verdict, member.name))}`"
 
 
 def _listed(survey: Survey) -> tuple[Peer, ...]:
-    answers = [member.status for member in survey.members if serves(member) and member.status]
-    return max((live.members for live in answers), key=len, default=())
+    statuses = [member.status for member in survey.members if serves(member) and member.status]
+    return max((status.members for status in statuses), key=len, default=())
 
 
 def _serving(survey: Survey) -> set[int]:
@@ -77,12 +86,15 @@ def _serving(survey: Survey) -> set[int]:
 
 
 def _not_in_inventory(survey: Survey, listed: Sequence[Peer]) -> list[Peer]:
-    """Return the members that have started and have no host. An etcd host that was not read may be any member's."""
+    """Return the started members that have no host in the inventory.
+
+    The result is empty if any etcd host has no known peer URL, because that host could belong to any member.
+    """
     nodes = names.of_survey(survey).nodes
     etcd_hosts = {*(member.host for member in survey.members), *(host.name for host in survey.powered_off)}
     if any(node.host in etcd_hosts and not node.peer_urls for node in nodes):
         return []
-    hosted = {number for node in nodes if node.host in etcd_hosts for number in node.ids}
+    hosted = {peer_id for node in nodes if node.host in etcd_hosts for peer_id in node.ids}
     return [peer for peer in listed if peer.name and peer.id not in hosted]
 
 
@@ -93,43 +105,48 @@ def _of_cluster(code: FindingCode, level: Level, name: str, text: str) -> Findin
 def _margin(listed: Sequence[Peer], serving: set[int], not_checked: set[int]) -> Finding:
     voters = {peer.id for peer in listed if not peer.learner}
     margin = len(voters & serving) - majority(len(voters))
-    text = (
-        f"{len(voters & serving)} of {len(voters)} voters seen to serve: {margin if margin > 0 else 'no'} more may fail"
-    )
+    tolerated = f"{margin if margin > 0 else 'no'} failure{'' if margin == 1 else 's'}"
+    text = f"{len(voters & serving)} of {len(voters)} voters confirmed serving; can tolerate {tolerated}"
     if margin > 0 or len(voters) == 1:
         return _of_cluster("quorum-margin", "info", "quorum-margin", text)
     if voters & not_checked:
-        text = f"{len(voters & serving)} of {len(voters)} voters seen to serve, {len(voters & not_checked)} not checked"
+        text = (
+            f"{len(voters & serving)} of {len(voters)} voters confirmed serving; {len(voters & not_checked)} not "
+            "checked"
+        )
         return _of_cluster("quorum-margin", "info", "quorum-margin", text)
-    way = (
-        "requorum survey says how to bring the others back"
+    hint = (
+        "run `requorum survey` to see how to bring the other members back"
         if voters - serving
         else "promote the learner"
         if len(listed) > len(voters)
-        else "requorum member replace NAME adds a third"
+        else "run `requorum member replace NAME` to add a third member"
     )
-    return _of_cluster("quorum-margin", "warning", "quorum-margin", f"{text}; {way}")
+    return _of_cluster("quorum-margin", "warning", "quorum-margin", f"{text}; {hint}")
 
 
 def _stranger(member: MemberEvidence, listed: Sequence[Peer]) -> str:
-    """An impostor answers in a member's place; a zombie was removed, and runs on or lives on in a db."""
+    """Describe a mismatch between the member's IDs and the cluster's member list, or return an empty string.
+
+    This detects a different etcd at the member's endpoint, and removed members that still run or remain in its db.
+    """
     ids = {peer.id for peer in listed}
-    live, own = member.live, member.wal.member_id if member.wal else 0
-    if isinstance(live, LiveEvidence) and own and live.member_id != own:
+    status, disk_id = member.live, member.wal.member_id if member.wal else 0
+    if isinstance(status, LiveEvidence) and disk_id and status.member_id != disk_id:
         return (
-            f"an impostor answers at its endpoint, as {live.member_id:x}; its disk is {own:x}'s: ss -tlnp "
-            f"shows who listens there"
+            f"a different member ({status.member_id:x}) responds at this endpoint, while the disk belongs to "
+            f"member {disk_id:x}; run `ss -tlnp` on the host to see which process is listening"
         )
-    if own and own not in ids and runs_now(member):
+    if disk_id and disk_id not in ids and runs_now(member):
         return (
-            f"a zombie: it runs as {own:x}, which the cluster does not list; requorum survey says whether to replace it"
+            f"etcd is running as member {disk_id:x}, which is not in the cluster's member list; run "
+            "`requorum survey` to see whether to replace it"
         )
-    if isinstance(live, LiveEvidence) and live.leader and member.readable_db:
+    if isinstance(status, LiveEvidence) and status.leader and member.readable_db:
         for peer in (peer for peer in member.readable_db.peers if peer.id not in ids):
             return (
-                f"its db still lists {peer.name} ({peer.id:x}), a zombie that an upgrade to etcd 3.6 "
-                f"would bring back: upgrade to "
-                f"the newest 3.5 first, and type requorum check again"
+                f"the db still lists the removed member {peer.name} ({peer.id:x}), which an upgrade to etcd 3.6 "
+                "would bring back; upgrade to the latest 3.5 release first, then rerun `requorum check`"
             )
     return ""
 
@@ -137,25 +154,34 @@ def _stranger(member: MemberEvidence, listed: Sequence[Peer]) -> str:
 def _shutdown(survey: Survey) -> Iterator[Finding]:
     if text := shutdown_record.left_cordoned(survey):
         yield _of_cluster("nodes-cordoned", "warning", "cordoned", text)
-    last = shutdown_record.newest(survey.members)
-    text = "no power-off certificate: before an outage, type requorum shutdown"
-    if last:
-        text = f"last power-off certificate: {ago(last.at, survey.at) or shutdown_record.when(last)}, at revision {last.revision}"
+    record = shutdown_record.newest(survey.members)
+    text = "no shutdown record; run `requorum shutdown` before a planned outage"
+    if record:
+        text = (
+            f"last shutdown record: {ago(record.at, survey.at) or shutdown_record.when(record)}, at revision "
+            f"{record.revision}"
+        )
     yield _of_cluster("last-shutdown", "info", "power-off", text)
 
 
 def _backup(survey: Survey, ids: set[int]) -> Finding:
-    dbs = [(one.readable_db, one.found) for one in survey.snapshots if one.readable_db and one.readable_db.sound]
-    ours = [(db, found) for db, found in dbs if ids & {peer.id for peer in db.peers}]
-    if not ours:
+    dbs = [
+        (snapshot.readable_db, snapshot.found)
+        for snapshot in survey.snapshots
+        if snapshot.readable_db and snapshot.readable_db.sound
+    ]
+    backups = [(db, discovered) for db, discovered in dbs if ids & {peer.id for peer in db.peers}]
+    if not backups:
         return _of_cluster(
             "last-backup",
             "info",
             "backup",
-            "the inventory names no backup of this cluster: etcdctl snapshot save FILE takes one",
+            "the inventory lists no backup of this cluster; run `etcdctl snapshot save FILE` to take one",
         )
-    db, found = max(ours, key=lambda pair: pair[0].modified)
+    db, discovered = max(backups, key=lambda pair: pair[0].modified)
     text = f"last backup: {ago(db.modified, survey.at) or db.modified}, at revision {db.revision} ({db.path})"
-    if found or db.modified[:10] >= str((datetime.datetime.fromisoformat(survey.at) - OLD_BACKUP).date()):
+    if discovered or db.modified[:10] >= str((datetime.datetime.fromisoformat(survey.at) - OLD_BACKUP).date()):
         return _of_cluster("last-backup", "info", "backup", text)
-    return _of_cluster("last-backup", "warning", "backup", f"{text}: etcdctl snapshot save FILE takes a new one")
+    return _of_cluster(
+        "last-backup", "warning", "backup", f"{text}; run `etcdctl snapshot save FILE` to take a new one"
+    )

@@ -1,4 +1,4 @@
-"""Which kubectl speaks to the Kubernetes that this etcd holds. An operator's default context may be any other cluster's."""
+"""Find a kubectl for the Kubernetes cluster stored in this etcd. The default context may point to another cluster."""
 
 import base64
 from collections.abc import Sequence
@@ -16,9 +16,10 @@ ENCRYPTED = b"k8s:enc:"
 
 
 def kubectl_for(member: Asked, kubeconfig: str, hosts: Sequence[Connection]) -> Kubectl | None:
-    """The first whose namespace kube-system is the one in etcd: by its uid, or by its revision where it is stored encrypted.
+    """Return the first kubectl that sees the same kube-system namespace as the one stored in etcd.
 
-    None where etcd holds no Kubernetes; raises RequorumError where none works.
+    The namespace is matched by UID, or by revision if it is encrypted at rest. Return None if etcd has no Kubernetes
+    data. Raises RequorumError if no kubectl matches.
     """
     try:
         pairs = prove.ask(member, ["get", f"{REGISTRY}namespaces/{SYSTEM}"]).get("kvs")
@@ -26,22 +27,22 @@ def kubectl_for(member: Asked, kubeconfig: str, hosts: Sequence[Connection]) -> 
             return None
         stored, revision = base64.b64decode(pairs[0]["value"]), str(pairs[0]["mod_revision"])
     except (AttributeError, LookupError, TypeError, ValueError) as err:
-        raise RequorumError(f"{member.name}: its answer cannot be read: {err!r}") from err
+        raise RequorumError(f"{member.name}: cannot parse etcd's response: {err!r}") from err
     faults = []
     for kubectl in candidates(kubeconfig, hosts):
         try:
-            seen = kubectl.get(Object, "namespace", SYSTEM, seconds=prove.CALL_SECONDS).metadata
+            metadata = kubectl.get(Object, "namespace", SYSTEM, seconds=prove.CALL_SECONDS).metadata
         except RequorumError as err:
             faults.append(err.message)
             continue
         if (
-            seen.resource_version == revision
+            metadata.resource_version == revision
             if stored.startswith(ENCRYPTED)
-            else seen.uid and seen.uid.encode() in stored
+            else metadata.uid and metadata.uid.encode() in stored
         ):
             return kubectl
-        faults.append(f"{kubectl} speaks to another cluster")
+        faults.append(f"{kubectl} connects to a different cluster")
     raise RequorumError(
-        f"Kubernetes cannot be asked: {faults[0] if faults else f'no host has {ADMIN}, and this machine has no kubectl'}",
-        hint="name a kubeconfig of this cluster that works with the kubectl on this machine: --kubeconfig FILE",
+        f"cannot query Kubernetes: {faults[0] if faults else f'no host has {ADMIN}, and this machine has no kubectl'}",
+        hint="use `--kubeconfig FILE` to supply a kubeconfig for this cluster that works with kubectl on this machine",
     )

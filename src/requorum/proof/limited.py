@@ -1,4 +1,4 @@
-"""Verify a started cluster as far as that is possible without root access: leader, IDs and revisions, but no hashes."""
+"""Verify a started cluster without etcd's root role. This checks the leader, IDs and revisions, but not hashes."""
 
 import time
 from collections.abc import Sequence
@@ -17,18 +17,22 @@ _State = tuple[LiveEvidence, DbEvidence | None]
 
 
 def verify(members: Sequence[Endpoint], least_revision: int, denied: Denied) -> Proof:
-    """Return a proof without a hash. Raises RequorumError unless all members serve one cluster at ``least_revision`` or later."""
+    """Verify the cluster without comparing hashes.
+
+    Raises RequorumError unless all members serve the same cluster at ``min_revision`` or later.
+    """
     states = _caught_up(members, least_revision)
     same_cluster.different(
-        members, [{"header": {"cluster_id": live.cluster_id, "member_id": live.member_id}} for live, _ in states]
+        members, [{"header": {"cluster_id": status.cluster_id, "member_id": status.member_id}} for status, _ in states]
     )
     alarms = tuple(sorted({alarm for _, db in states if db for alarm in db.alarms}))
     refusal = (
-        f"an alarm is active ({', '.join(alarms)}), so etcd refuses writes: run `requorum maintain` with credentials"
+        f"etcd rejects writes because an alarm is active ({', '.join(alarms)}); run `requorum maintain` with "
+        "credentials"
     )
     proof = Proof(
         cluster_id=f"{states[0][0].cluster_id:x}",
-        revision=min(live.revision for live, _ in states),
+        revision=min(status.revision for status, _ in states),
         hash="",
         rows=tuple(_row(member, *state) for member, state in zip(members, states, strict=True)),
         alarms=alarms,
@@ -42,16 +46,19 @@ def verify(members: Sequence[Endpoint], least_revision: int, denied: Denied) -> 
     return add_warnings(proof, Reason(code="members-not-compared", text=text))
 
 
-def _caught_up(members: Sequence[Endpoint], least_revision: int) -> list[_State]:
-    """Wait until every member has a leader and the highest revision seen at first. Clients may be writing."""
-    deadline, wanted = time.monotonic() + prove.SETTLE_SECONDS, 0
+def _caught_up(members: Sequence[Endpoint], min_revision: int) -> list[_State]:
+    """Wait until every member has a leader and has reached the highest revision from the first poll.
+
+    The target is fixed, because clients may be writing. It is never below ``min_revision``.
+    """
+    deadline, target = time.monotonic() + prove.SETTLE_SECONDS, 0
     while True:
         try:
             states = parallel_map(_state, members)
-            wanted = wanted or max(least_revision, *(live.revision for live, _ in states))
-            for member, (live, _) in zip(members, states, strict=True):
-                if live.revision < wanted:
-                    raise RequorumError(f"{member.name} is at revision {live.revision}, expected at least {wanted}")
+            target = target or max(min_revision, *(status.revision for status, _ in states))
+            for member, (status, _) in zip(members, states, strict=True):
+                if status.revision < target:
+                    raise RequorumError(f"{member.name} is at revision {status.revision}, expected at least {target}")
         except RequorumError:
             if time.monotonic() > deadline:
                 raise
@@ -62,7 +69,7 @@ def _caught_up(members: Sequence[Endpoint], least_revision: int) -> list[_State]
 
 def _state(member: Endpoint) -> _State:
     config = member.config
-    seen = gather.read_dir(
+    evidence = gather.read_dir(
         member.host,
         config.data_dir,
         member.host.name,
@@ -71,26 +78,26 @@ def _state(member: Endpoint) -> _State:
         config=config,
         binaries=member.tools,
     )
-    if isinstance(seen.live, Unknown):
-        raise RequorumError(f"{member.name}: {seen.live.unknown}")
-    if not seen.live.leader or not seen.live.cluster_id:
+    if isinstance(evidence.live, Unknown):
+        raise RequorumError(f"{member.name}: {evidence.live.unknown}")
+    if not evidence.live.leader or not evidence.live.cluster_id:
         raise RequorumError(f"{member.name} has no leader, or its cluster ID cannot be read")
-    return seen.live, seen.readable_db if seen.readable_db else None
+    return evidence.live, evidence.readable_db if evidence.readable_db else None
 
 
-def _row(member: Endpoint, live: LiveEvidence, db: DbEvidence | None) -> Row:
+def _row(member: Endpoint, status: LiveEvidence, db: DbEvidence | None) -> Row:
     leader = health.is_leader(member.host, member.config, lambda: member.tools)
     return Row(
         member=member.name,
         endpoint=member.config.endpoint,
-        id=f"{live.member_id:x}",
-        version=live.version,
+        id=f"{status.member_id:x}",
+        version=status.version,
         db_size=db.file_size if db else 0,
         leader=leader is True,
-        learner=live.learner,
-        term=live.raft_term or (db.term if db else 0),
-        index=live.raft_index,
-        applied=live.applied_index,
-        revision=live.revision,
-        errors=(*live.errors, *(["leadership unknown"] if isinstance(leader, Unknown) else [])),
+        learner=status.learner,
+        term=status.raft_term or (db.term if db else 0),
+        index=status.raft_index,
+        applied=status.applied_index,
+        revision=status.revision,
+        errors=(*status.errors, *(["leadership unknown"] if isinstance(leader, Unknown) else [])),
     )

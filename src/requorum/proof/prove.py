@@ -1,8 +1,8 @@
-"""Ask a started cluster whether it is what the plan promised.
+"""Verify that a started cluster matches its plan.
 
-``endpoint health`` is not enough (members that diverged are "healthy", and so is each of three clusters of one): there must
-be as many ids as members, each in everybody's list, one cluster, one leader, and revision and hash are compared on every
-member. A difference in hash at one revision is never asked about again in the hope that it goes away.
+``etcdctl endpoint health`` is not enough, because diverged members and separate single-member clusters all pass it. The
+members must have distinct IDs, list each other, and agree on the cluster ID, leader, revision and hash. A hash mismatch
+at the same revision is final and is never retried.
 """
 
 import contextlib
@@ -31,17 +31,17 @@ SETTLE_SECONDS = 30.0
 GRACE_SECONDS = 1.0
 CALL_SECONDS = endpoint.CALL_SECONDS
 LOOKS = 4
-"""So many times a member is looked at before it is said to differ: what a status tells is not read at one instant."""
-KEEP = "keep every member's disk as it is, and replace none of them before you know which of them is right"
+"""The number of polls that must show a mismatch before it is reported, because etcd's status is not atomic."""
+KEEP = "do not modify any disk or replace any member until you know which member has the correct data"
 
 
 Asked = Endpoint
-"""The name under which the Python API returns an endpoint."""
+"""An older name for :class:`Endpoint`."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Row:
-    """One endpoint, in the words of ``endpoint status``. Sizes are in bytes."""
+    """One member's status, as reported by ``etcdctl endpoint status``. Sizes are in bytes."""
 
     member: str
     endpoint: str
@@ -60,9 +60,14 @@ class Row:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Proof:
-    """What was found. ``hash`` is the same on every member at ``revision``, and empty where they differ or deny it;
-    ``warnings`` are what is left to do, ``notes`` what may hinder Kubernetes' return. ``refuses_writes`` says why, and the way
-    out; it is empty where no alarm stands. The history is ``compacted`` up to that revision, if it is above 0."""
+    """The result of verifying a running cluster.
+
+    - ``hash``: the hash that the members share at ``revision``, or empty if they differ or deny access.
+    - ``warnings``: problems that the operator still needs to fix.
+    - ``notes``: other information, such as conditions that could hinder the restart of Kubernetes.
+    - ``refuses_writes``: why etcd rejects writes and how to fix it, or empty if no alarm is active.
+    - ``compacted``: the compact revision, if greater than 0.
+    """
 
     schema: Literal["requorum/Proof/v1"] = "requorum/Proof/v1"
     cluster_id: str
@@ -78,25 +83,22 @@ class Proof:
 
 
 class NotHealthy(RequorumError):
-    """failed: a member runs, and has no leader in time"""
+    """A running member did not become healthy before the timeout."""
 
 
 class Different(RequorumError):
-    """failed: members of one cluster serve different data"""
+    """Members of the same cluster serve different data."""
 
 
 Dead = Callable[[MemberConfig], str]
-"""Says why a member cannot become healthy any more; empty while it may."""
+"""A callback that returns why a member can no longer become healthy, or an empty string if it still can."""
 
 
 def prove(
-    members: Sequence[Asked], least_revision: int, dead: Dead, *, quiet: bool = True, later: Collection[int] = ()
+    members: Sequence[Asked], least_revision: int, exit_reason: Dead, *, quiet: bool = True, later: Collection[int] = ()
 ) -> Proof:
-    """Wait until every member is healthy, then compare them; raises RequorumError with the first thing that is wrong.
-
-    ``quiet``: nobody writes meanwhile, so all come to one revision. Else they are compared at one that all have reached.
-    """
-    parallel_map(lambda asked: wait_healthy(asked, dead), members)
+    """Wait until every member is healthy, then :func:`compare` them. Raises RequorumError at the first problem."""
+    parallel_map(lambda member: wait_healthy(member, exit_reason), members)
     return compare(members, least_revision, quiet=quiet, later=later)
 
 
@@ -108,29 +110,32 @@ def compare(
     later: Collection[int] = (),
     as_newest: bool = False,
 ) -> Proof:
-    """Compare members that serve: one cluster, one revision, one hash; raises RequorumError with the first difference.
+    """Check that serving members agree on cluster, revision and hash. Raises RequorumError at the first mismatch.
 
-    ``later`` are the ids of members that are not missed: they join once these are proven. For ``as_newest``
-    see :func:`hash_at`: it reads each db twice if a client writes.
+    - ``quiet``: whether clients are stopped, so that all revisions must become equal. Otherwise the members are
+      compared at a revision that all have reached.
+    - ``joining_later``: the IDs of members that join after this check, and so are not reported as missing.
+    - ``try_latest``: see :func:`hash_at`. It causes each db to be read twice if a client is writing.
     """
-    every, members = members, without_closed_learners(members)
-    skipped = [member.name for member in every if member not in members]
+    all_members, members = members, without_closed_learners(members)
+    skipped = [member.name for member in all_members if member not in members]
     statuses = _settled(members, quiet=quiet)
-    lists = parallel_map(lambda pair: _listed(*pair), zip(members, statuses, strict=True))
-    same_cluster.one_cluster(members, statuses, lists)
-    later = [*later, *(peer.id for listed in lists for peer in listed or () if peer.name in skipped)]
-    behind: tuple[Reason, ...] = ()
+    member_lists = parallel_map(lambda pair: _listed(*pair), zip(members, statuses, strict=True))
+    same_cluster.one_cluster(members, statuses, member_lists)
+    later = [*later, *(peer.id for listed in member_lists for peer in listed or () if peer.name in skipped)]
+    lag_warnings: tuple[Reason, ...] = ()
     if not quiet:
-        statuses, behind = _come_to_one(members, statuses)
+        statuses, lag_warnings = _come_to_one(members, statuses)
     rows = tuple(_row(member, status) for member, status in zip(members, statuses, strict=True))
     revision = min(row.revision for row in rows)
     if revision < least_revision:
-        low = next(row for row in rows if row.revision == revision)
-        raise RequorumError(f"{low.member} is at revision {revision}, at least {least_revision} was predicted")
-    voting = [asked for asked, row in zip(members, rows, strict=True) if not row.learner]  # a learner gives no hash
+        lowest = next(row for row in rows if row.revision == revision)
+        raise RequorumError(f"{lowest.member} is at revision {revision}, expected at least {least_revision}")
+    # learners do not serve hashkv
+    voting = [member for member, row in zip(members, rows, strict=True) if not row.learner]
     digest, compacted = _equal_hash(voting, revision, max(row.db_size for row in rows), as_newest=as_newest)
-    raised = alarms.read(ask(voting[0], ["alarm", "list"]))
-    names = {peer.id: peer.name for listed in lists for peer in listed or ()}
+    active_alarms = alarms.read(ask(voting[0], ["alarm", "list"]))
+    names = {peer.id: peer.name for listed in member_lists for peer in listed or ()}
     etcdctl = shellwords.join(["etcdctl", *voting[0].flags])
     proof = Proof(
         cluster_id=f"{int(statuses[0]['header']['cluster_id']):x}",
@@ -138,21 +143,27 @@ def compare(
         hash=digest,
         compacted=compacted,
         rows=rows,
-        alarms=tuple(sorted({alarm.kind for alarm in raised})),
+        alarms=tuple(sorted({alarm.kind for alarm in active_alarms})),
         warnings=(),
-        notes=tuple(f"{name} was not compared: a learner accepts no password login" for name in skipped),
-        refuses_writes=alarms.way_out(raised, names, etcdctl, revision - 1),
+        notes=tuple(f"{name} was not compared, because a learner does not accept password logins" for name in skipped),
+        refuses_writes=alarms.way_out(active_alarms, names, etcdctl, revision - 1),
     )
     return with_warnings(
         proof,
-        (*behind, *same_cluster.absent(statuses, lists, later), *same_cluster.elsewhere(members, statuses, lists)),
+        (
+            *lag_warnings,
+            *same_cluster.absent(statuses, member_lists, later),
+            *same_cluster.elsewhere(members, statuses, member_lists),
+        ),
     )
 
 
 def without_closed_learners(members: Sequence[Asked]) -> list[Asked]:
-    """Leave out the learners whose status needs a password login, which no learner serves."""
+    """Return the members, except learners whose status requires a password. Learners do not accept password logins."""
     return [
-        member for member, closed in zip(members, parallel_map(_is_closed_learner, members), strict=True) if not closed
+        member
+        for member, inaccessible in zip(members, parallel_map(_is_closed_learner, members), strict=True)
+        if not inaccessible
     ]
 
 
@@ -166,7 +177,7 @@ def _is_closed_learner(member: Asked) -> bool:
 
 
 def unequal(members: Sequence[Asked], why: str) -> Proof:
-    """What is left to say of members that serve different data, where nothing can be taken back."""
+    """Return a result without a hash that reports differing data as a warning, for runs that cannot be rolled back."""
     statuses = parallel_map(_status, members)
     rows = tuple(_row(member, status) for member, status in zip(members, statuses, strict=True))
     cluster_id = f"{int(statuses[0]['header']['cluster_id']):x}"
@@ -184,72 +195,82 @@ def unequal(members: Sequence[Asked], why: str) -> Proof:
 
 
 def ask(member: Asked, words: Sequence[str], seconds: float = CALL_SECONDS, *, log_in: bool = True) -> Any:
-    """What etcdctl answers as JSON; raises RequorumError."""
+    """Run etcdctl against a member and return its parsed JSON output. Raises RequorumError on failure."""
     try:
         return member.json(words, seconds, log_in=log_in)
     except commands.ProgramError as err:
-        raise RequorumError(f"{member.name} does not answer: {commands.last_line(err.detail) or err}") from err
+        raise RequorumError(f"the request to {member.name} failed: {commands.last_line(err.detail) or err}") from err
 
 
 def tell(member: Asked, *words: str, seconds: float = CALL_SECONDS, hint: str = "") -> str:
-    """What etcdctl prints of a command that has no JSON; raises RequorumError."""
+    """Run etcdctl against a member and return its text output. Raises RequorumError on failure."""
     try:
         return member.text(words, seconds)
     except commands.ProgramError as err:
-        said = commands.last_line(err.detail) or err
-        raise RequorumError(f"{member.name}: etcdctl {shellwords.join(words)}: {said}", hint=hint) from err
+        detail = commands.last_line(err.detail) or err
+        raise RequorumError(f"{member.name}: etcdctl {shellwords.join(words)}: {detail}", hint=hint) from err
 
 
 def _status(member: Asked, *, log_in: bool = True) -> dict[str, Any]:
-    answer = ask(member, ["endpoint", "status"], log_in=log_in)
+    response = ask(member, ["endpoint", "status"], log_in=log_in)
     try:
-        status: dict[str, Any] = answer[0]["Status"]
+        status: dict[str, Any] = response[0]["Status"]
         int(status["header"]["revision"])
     except (KeyError, IndexError, TypeError) as err:
-        raise RequorumError(f"{member.name}: its status cannot be read: {answer!r}") from err
+        raise RequorumError(f"{member.name}: cannot parse the endpoint status: {response!r}") from err
     return status
 
 
 def hash_at(member: Asked, revision: int, size: int, *, as_newest: bool = False) -> tuple[int, int]:
-    """Hash and compact revision at a revision. etcd reads its whole db for that, which has ``size`` bytes.
+    """Return the member's hash at ``revision`` and its compact revision.
 
-    At the very revision to which it is compacted, an older etcd refuses, and a newer one repeats what it found before that
-    compaction until it is restarted (measured). Both do answer for "the newest": ``as_newest`` tries that first.
+    etcd reads the whole db for this, so the db's ``size`` in bytes determines the timeout.
+
+    In tests, a request for exactly the compact revision fails on older etcd versions. Newer versions return the hash
+    from before the compaction until they restart. A request for the latest revision works on both, and ``try_latest``
+    sends that first.
     """
-    answer = ask(member, ["endpoint", "hashkv", f"--rev={0 if as_newest else revision}"], seconds_for(size))
+    response = ask(member, ["endpoint", "hashkv", f"--rev={0 if as_newest else revision}"], seconds_for(size))
     try:
-        body = answer[0]["HashKV"]
+        body = response[0]["HashKV"]
         if as_newest and int(body["header"]["revision"]) != revision:
             return hash_at(member, revision, size)
         return int(body["hash"]), int(body.get("compact_revision", 0))
     except (KeyError, IndexError, TypeError, ValueError) as err:
-        raise RequorumError(f"{member.name}: its hash cannot be read: {answer!r}") from err
+        raise RequorumError(f"{member.name}: cannot parse the hashkv response: {response!r}") from err
 
 
-def wait_healthy(member: Asked, dead: Dead, seconds: float = HEALTH_SECONDS) -> None:
-    """Wait until a member answers a linearizable read; not for one whose process has ended. A learner is not let: for one it is
-    enough that it knows a leader."""
-    began = time.monotonic()
-    deadline = began + seconds
+def wait_healthy(member: Asked, exit_reason: Dead, seconds: float = HEALTH_SECONDS) -> None:
+    """Wait until the member serves a linearizable read. A learner cannot serve one, so it only needs a leader.
+
+    Raises NotHealthy after ``seconds``, or RequorumError as soon as the member's process has exited.
+    """
+    started = time.monotonic()
+    deadline = started + seconds
     config, host = member.config, member.host
     while True:
         probe = health.check(host, config, lambda: member.tools)
-        if not probe.serving and time.monotonic() > began + GRACE_SECONDS and (why := dead(config)):
-            raise RequorumError(f"{member.name} does not run: {why}", hint="look at its log, then resume")
+        if not probe.serving and time.monotonic() > started + GRACE_SECONDS and (why := exit_reason(config)):
+            raise RequorumError(
+                f"{member.name} is not running: {why}", hint="check the member's server log, then resume the run"
+            )
         reason = probe.reason or health.read_fault(member)
         if not reason or (host.call(net.answers, config.endpoint) and _serves_all_the_same(member)):
             return
         if time.monotonic() > deadline:
             raise NotHealthy(
                 f"{member.name} ({config.endpoint}) is not healthy after {seconds:.0f} s: {reason}",
-                hint="look at its log; the command that goes on is printed below",
+                hint="check the member's server log, then continue with the command shown below",
             )
         time.sleep(0.3 if not host.has_python else 0.1)
 
 
 def _serves_all_the_same(member: Asked) -> bool:
-    """Whether a member serves although its /health stays bad: a learner that knows a leader, as that asks for a linearizable
-    read; or one with two alarms of a kind, of which etcd 3.5.1 leaves out one (measured)."""
+    """Return whether the member is serving even though its /health endpoint reports a failure.
+
+    A learner always fails /health, which does a linearizable read. In tests, etcd 3.5.1 also fails it if two alarms of
+    the same type are active, because it excludes only one of them.
+    """
     with contextlib.suppress(RequorumError):
         try:
             status = _status(member, log_in=False)
@@ -258,33 +279,35 @@ def _serves_all_the_same(member: Asked) -> bool:
             if output.NOT_FOR_LEARNER not in fault:
                 return not fault
             measured = health.measure(member.host, member.config)
-            return isinstance(measured, Unknown) or measured.has_leader  # the proof reports it as not compared
+            return isinstance(measured, Unknown) or measured.has_leader  # later reported as not compared
         learner, alarmed = bool(status.get("isLearner")), bool(status.get("errors"))
         return bool(status.get("leader")) and (learner or (alarmed and not health.read_fault(member)))
     return False
 
 
 def _settled(members: Sequence[Asked], *, quiet: bool) -> list[dict[str, Any]]:
-    """The status of every member once all have applied as much as the first one had."""
+    """Wait until the members agree on a leader and, if ``quiet``, on the revision. Return their statuses."""
     deadline = time.monotonic() + SETTLE_SECONDS
     while True:
         statuses = parallel_map(_status, members)
         same_cluster.different(members, statuses)
         revisions = {int(status["header"]["revision"]) for status in statuses}
-        led = {int(status.get("leader", 0)) for status in statuses}
-        if (len(revisions) == 1 or not quiet) and len(led) == 1 and 0 not in led:
+        leaders = {int(status.get("leader", 0)) for status in statuses}
+        if (len(revisions) == 1 or not quiet) and len(leaders) == 1 and 0 not in leaders:
             return statuses
         if time.monotonic() > deadline:
-            seen = ", ".join(
+            details = ", ".join(
                 f"{member.name} {int(status['header']['revision'])}"
                 for member, status in zip(members, statuses, strict=True)
             )
-            raise RequorumError(f"the members do not come to one revision and one leader: {seen}")
+            raise RequorumError(
+                f"timed out waiting for the members to agree on a revision and a leader (revisions: {details})"
+            )
         time.sleep(0.1)
 
 
 def row_of(member: Asked) -> Row:
-    """What a member says of itself now."""
+    """Query the member and return its current status."""
     return _row(member, _status(member))
 
 
@@ -308,47 +331,47 @@ def _row(member: Asked, status: dict[str, Any]) -> Row:
 
 
 def _listed(member: Asked, status: dict[str, Any]) -> tuple[Peer, ...] | None:
-    """The members that a member knows of; None from a learner, which may not be asked."""
+    """Return the member list as this member sees it, or None for a learner, which does not serve that request."""
     if status.get("isLearner"):
         return None
     try:
         return member_status.peers_of(ask(member, ["member", "list"]))
     except (AttributeError, KeyError, TypeError, ValueError) as err:
-        raise RequorumError(f"{member.name}: its list of members cannot be read: {err!r}") from err
+        raise RequorumError(f"{member.name}: cannot parse the member list: {err!r}") from err
 
 
 def _come_to_one(
-    members: Sequence[Asked], first: list[dict[str, Any]]
+    members: Sequence[Asked], initial: list[dict[str, Any]]
 ) -> tuple[list[dict[str, Any]], tuple[Reason, ...]]:
-    """While clients write: wait until every member has come to the revision that the furthest one was at, so that all can
-    be compared there.
+    """Wait until every member reaches the highest revision in the ``initial`` statuses, while clients keep writing.
 
-    Who has applied the entry that led to it and still is at a lower revision holds something else: raises RequorumError. Who
-    has not applied it in time is behind: that is a warning.
+    Return the latest statuses and a warning for each member that still lags at the timeout. Raises DataMismatch if a
+    member has applied the entry that produced that revision but is at a lower one.
     """
-    furthest = max(first, key=lambda status: int(status["header"]["revision"]))
-    wanted, entry = int(furthest["header"]["revision"]), int(furthest.get("raftAppliedIndex", 0))
-    deadline, held = time.monotonic() + SETTLE_SECONDS, {member.name: 0 for member in members}
-    statuses = first
+    furthest = max(initial, key=lambda status: int(status["header"]["revision"]))
+    target, entry = int(furthest["header"]["revision"]), int(furthest.get("raftAppliedIndex", 0))
+    deadline, mismatches = time.monotonic() + SETTLE_SECONDS, {member.name: 0 for member in members}
+    statuses = initial
     while True:
-        low = [
+        lagging = [
             (member, status)
             for member, status in zip(members, statuses, strict=True)
-            if int(status["header"]["revision"]) < wanted
+            if int(status["header"]["revision"]) < target
         ]
-        if not low:
+        if not lagging:
             return statuses, ()
-        for member, status in low:
+        for member, status in lagging:
             applied = int(status.get("raftAppliedIndex", 0))
-            held[member.name] += entry > 0 and applied >= entry
-            if held[member.name] >= LOOKS:
-                seen = ", ".join(
-                    f"{asked.name} {int(said['header']['revision'])}"
-                    for asked, said in zip(members, first, strict=True)
+            mismatches[member.name] += entry > 0 and applied >= entry
+            if mismatches[member.name] >= LOOKS:
+                details = ", ".join(
+                    f"{other.name} {int(other_status['header']['revision'])}"
+                    for other, other_status in zip(members, initial, strict=True)
                 )
                 raise Different(
-                    f"the members differ: {member.name} has applied entry {applied} and is at revision "
-                    f"{int(status['header']['revision'])}, others came to revision {wanted} with entry {entry} ({seen})",
+                    f"the members have different data: {member.name} is at revision "
+                    f"{int(status['header']['revision'])} after entry {applied}, but another member reached "
+                    f"revision {target} by entry {entry} (revisions: {details})",
                     hint=KEEP,
                 )
         if time.monotonic() > deadline:
@@ -356,39 +379,42 @@ def _come_to_one(
                 Reason(
                     code="member-behind",
                     subject=member.name,
-                    text=f"{member.name} is behind: it has applied entry {int(status.get('raftAppliedIndex', 0))} of {entry}",
+                    text=f"{member.name} is lagging: it has applied entry "
+                    f"{int(status.get('raftAppliedIndex', 0))} of {entry}",
                 )
-                for member, status in low
+                for member, status in lagging
             )
         time.sleep(0.3)
         statuses = parallel_map(_status, members)
 
 
 def _equal_hash(members: Sequence[Asked], revision: int, size: int, *, as_newest: bool) -> tuple[str, int]:
-    """The hash at one revision and the compact revision, the same on every member; waits only for compactions to
-    become the same."""
+    """Return the hash at ``revision`` and the compact revision that all members share.
+
+    This waits for the compact revisions to converge. If the hashes then differ, it raises DataMismatch at once.
+    """
     deadline = time.monotonic() + SETTLE_SECONDS
     while True:
         try:
-            answers = parallel_map(partial(hash_at, revision=revision, size=size, as_newest=as_newest), members)
+            responses = parallel_map(partial(hash_at, revision=revision, size=size, as_newest=as_newest), members)
         except RequorumError as err:
             if as_newest or output.COMPACTED not in err.message:
                 raise
             continue
         finally:
             as_newest = True
-        hashes = {member.name: answer for member, answer in zip(members, answers, strict=True)}
+        hashes = {member.name: response for member, response in zip(members, responses, strict=True)}
         if len({compacted for _, compacted in hashes.values()}) == 1:
             break
         if time.monotonic() > deadline:
-            seen = ", ".join(f"{name} {compacted}" for name, (_, compacted) in hashes.items())
-            raise RequorumError(f"the members do not come to one compact revision: {seen}")
+            details = ", ".join(f"{name} {compacted}" for name, (_, compacted) in hashes.items())
+            raise RequorumError(f"timed out waiting for the members to reach the same compact revision: {details}")
         time.sleep(0.2)
     digests = {digest for digest, _ in hashes.values()}
     if len(digests) > 1:
-        seen = ", ".join(f"{name} {digest:x}" for name, (digest, _) in hashes.items())
+        details = ", ".join(f"{name} {digest:x}" for name, (digest, _) in hashes.items())
         raise Different(
-            f"the members differ: they hold different data at revision {revision}: {seen}",
-            hint=f"{KEEP}; requorum rollback RUN puts back what was there before a recovery",
+            f"the members have different data at revision {revision} (hashes: {details})",
+            hint=f"{KEEP}; to undo a recovery, run `requorum rollback RUN`",
         )
-    return f"{digests.pop():x}", answers[0][1]
+    return f"{digests.pop():x}", responses[0][1]

@@ -1,4 +1,4 @@
-"""What a survey says of a recovery that is not needed yet: what it would lack, and what each disaster would cost. Pure."""
+"""Use a survey to predict what would block a future recovery, and how much data each kind of disaster would lose."""
 
 from collections.abc import Iterator, Sequence
 from typing import Literal
@@ -54,29 +54,32 @@ CODES: dict[CheckName, FindingCode] = {
     "powered-off": "hosts-not-checked",
     "backup": "backup-unusable",
 }
-"""The code of the finding that each check gives when it fails."""
+"""The finding code that each readiness check reports when it fails."""
 Tried = tuple[CheckName, Level, str]
-"""What was tried, how bad a fault of it is, and that fault: empty where there is none."""
+"""The result of a readiness check, as (name, severity, problem). The problem is empty if the check passed."""
 
 
 def not_understood(member: MemberEvidence) -> str:
-    """Why a member could not be fenced and started; empty where it is known well enough."""
+    """Return why the member's configuration, deployment or layout is unknown, or an empty string if all are known."""
     unknown = [part for part in (member.config, member.deployment, member.place) if isinstance(part, Unknown)]
-    return unknown[0].unknown or "it could not be read" if unknown else ""
+    return unknown[0].unknown or "cannot inspect the member's setup" if unknown else ""
 
 
 def of_host(survey: Survey, host: HostEvidence, *, brought: bool) -> Iterator[Tried]:
-    """Of a host that answers. ``brought``: etcd's programs are at hand on the operator's machine."""
-    slower = "a recovery is slower, because it copies the db and WAL to this machine; install python3"
-    yield "python", "warning", "" if host.python else f"{host.why_bare or 'it has no python3'}: {slower}"
+    """Yield the readiness results for a reachable host.
+
+    ``local_binaries`` is whether the operator's machine has etcd binaries to supply.
+    """
+    slower = "a recovery will be slower, because it must copy the db and WAL to this machine; install python3"
+    yield "python", "warning", "" if host.python else f"{host.why_bare or 'the host has no python3'}: {slower}"
     yield "settings", "danger", host.fault
-    for member in (one for one in survey.members if one.host == host.name):
+    for member in (member for member in survey.members if member.host == host.name):
         yield "settings", "danger", not_understood(member) or _joined(settings.refusal(survey, [member]))
         if member.layout:
             yield "data", "danger", _joined((member.layout.obstacle, member.layout.remedy))
         for part in (member.db, member.log):
             if isinstance(part, Unknown) and not not_understood(member):
-                yield "data", "warning", f"its data cannot be read: {part.unknown}"
+                yield "data", "warning", f"cannot read the member's data: {part.unknown}"
         yield from _programs(survey, member, brought=brought)
         if member.certificates:
             yield "certificates", "info", ""
@@ -89,13 +92,17 @@ def _programs(survey: Survey, member: MemberEvidence, *, brought: bool) -> Itera
         return
     fault = ""
     if member.known_deployment.image:
-        inside = isinstance(member.tools, Unknown) or member.tools.in_container
-        if inside and member.known_deployment.sealed_by and not brought:
-            fault = "etcd's programs cannot be taken out of their image with this runtime"
+        only_in_image = isinstance(member.tools, Unknown) or member.tools.in_container
+        if only_in_image and member.known_deployment.sealed_by and not brought:
+            fault = "the etcd binaries cannot be extracted from the image with this container runtime"
     elif isinstance(member.tools, Unknown) and not brought:
         fault = member.tools.unknown
-    elsewhere = not member.known_deployment.image and any(one.binaries for one in survey.members)
-    yield "programs", "warning" if elsewhere else "danger", fault and f"{fault}; keep them at hand for --etcd-dir DIR"
+    on_other_host = not member.known_deployment.image and any(other.binaries for other in survey.members)
+    yield (
+        "programs",
+        "warning" if on_other_host else "danger",
+        fault and f"{fault}; keep a copy of the binaries to supply with `--etcd-dir DIR`",
+    )
 
 
 def _joined(parts: Sequence[str]) -> str:
@@ -103,78 +110,85 @@ def _joined(parts: Sequence[str]) -> str:
 
 
 def of_credentials(problem: Problem) -> Finding:
-    """Return the finding for a problem with the etcd credentials. A recovery refuses only wrong ones."""
+    """Return the finding for a problem with the etcd credentials. Only wrong credentials block a recovery."""
     level: Level = "danger" if problem.kind == "wrong" else "warning"
     text = problem.text if problem.kind == "unchecked" else f"{problem.text}; {CREDENTIALS_HINT}"
     return Finding(code=CODES["users"], level=level, subject="cluster", text=text, name="users")
 
 
 def holes(survey: Survey, verdict: Verdict, powered_off: Sequence[str]) -> Iterator[Finding]:
-    """What the inventory does not name, and what would have a rebuild of the whole cluster refused."""
+    """Yield findings for gaps in the inventory, and for cluster-wide problems that would block a rebuild."""
     dbs = [member.readable_db for member in survey.members if member.readable_db]
-    reached = all(member.reachable for member in survey.members)
-    missing = ", ".join(name for name in verdict.unsurveyed if name not in powered_off) if reached else ""
+    all_reachable = all(member.reachable for member in survey.members)
+    missing = ", ".join(name for name in verdict.unsurveyed if name not in powered_off) if all_reachable else ""
     kubernetes = any(host.services or host.pods for host in survey.hosts) or any(
         member.known_deployment and member.known_deployment.supervised for member in survey.members
     )
-    no_writers = kubernetes and not any("control-plane" in host.roles for host in survey.hosts)
-    tried: list[Tried] = [
-        ("members", "danger", missing and f"the inventory has no host for {missing}, which votes: add it"),
+    no_control_plane = kubernetes and not any("control-plane" in host.roles for host in survey.hosts)
+    results: list[Tried] = [
+        ("members", "danger", missing and f"voting members are missing from the inventory: {missing}; add their hosts"),
         ("programs", "danger", _joined(versions.refusal(survey, survey.members, as_is=False)) if dbs else ""),
         (
             "no-control-plane",
             "warning",
-            "the inventory names no control-plane host: API servers elsewhere are not stopped" * no_writers,
+            "the inventory lists no control-plane host, so a recovery would not stop API servers on other hosts"
+            * no_control_plane,
         ),
     ]
-    stuck = verdict.kind in (model.NOTHING, model.UNDECIDED)
-    tried += [
+    unrecoverable = verdict.kind in (model.NOTHING, model.UNDECIDED)
+    results += [
         ("members", "danger", "" if survey.members else "no member was checked"),
-        ("data", "danger", leftovers.refusal(survey) or (verdict.summary if stuck and reached else "")),
+        ("data", "danger", leftovers.refusal(survey) or (verdict.summary if unrecoverable and all_reachable else "")),
         ("powered-off", "warning", f"not checked: {', '.join(powered_off)}" if powered_off else ""),
     ]
     for snapshot in survey.snapshots:
         if not snapshot.found and not (isinstance(snapshot.db, DbEvidence) and snapshot.db.sound):
-            why = snapshot.db.unknown if isinstance(snapshot.db, Unknown) else "it is damaged"
-            tried.append(("backup", "warning", f"{snapshot.path} cannot be recovered from: {why}"))
+            reason = snapshot.db.unknown if isinstance(snapshot.db, Unknown) else "the file is damaged"
+            results.append(("backup", "warning", f"backup {snapshot.path} is unusable: {reason}"))
     yield from (
         Finding(code=CODES[name], level=level, subject="cluster", text=text, name=name)
-        for name, level, text in tried
+        for name, level, text in results
         if text
     )
 
 
 def losses(survey: Survey, verdict: Verdict) -> dict[str, str]:
-    """What would be lost, by the disaster."""
+    """Map each kind of disaster to the data that it would lose. The keys appear in JSON and must not change."""
     if verdict.kind not in (model.HEALTHY, model.REPLACE_MEMBERS):
-        return {"as it stands": f"{verdict.summary} (by a quick look: requorum survey --verify)"}
-    unsafe = [one.name for one in survey.members if one.known_config and one.known_config.unsafe_no_fsync]
-    cut = "no acknowledged write, if the disks keep what they have fsynced"
+        return {
+            "as it stands": f"{verdict.summary} (based on a quick survey; run `requorum survey --verify` for a full one)"
+        }
+    unsafe = [member.name for member in survey.members if member.known_config and member.known_config.unsafe_no_fsync]
+    power_cut_loss = "no acknowledged write is lost, provided that the disks honor fsync"
     return {
-        "in a power cut": f"cannot be known: unsafe-no-fsync is set on {', '.join(unsafe)}" if unsafe else cut,
+        "in a power cut": f"unknown, because unsafe-no-fsync is set on {', '.join(unsafe)}"
+        if unsafe
+        else power_cut_loss,
         "with every disk gone": _since_backup(survey),
     }
 
 
 def _since_backup(survey: Survey) -> str:
-    """Only what lies elsewhere counts, and only what names a member of this cluster."""
+    """Describe the loss if all disks fail. Only this cluster's backups that are not on a member's host count."""
     dbs = [member.readable_db for member in survey.members if member.readable_db]
     ids, hosts = {peer.id for db in dbs for peer in db.peers}, {member.host for member in survey.members}
     if any(host.address.local and host.name in hosts for host in survey.hosts):
-        hosts.add("")  # this machine is one of them
+        hosts.add("")  # the operator's machine is also a member's host
     backups = [
-        one.readable_db
-        for one in survey.snapshots
-        if one.readable_db and one.readable_db.sound and not one.found and one.host not in hosts
-        if ids & {peer.id for peer in one.readable_db.peers}
+        snapshot.readable_db
+        for snapshot in survey.snapshots
+        if snapshot.readable_db and snapshot.readable_db.sound and not snapshot.found and snapshot.host not in hosts
+        if ids & {peer.id for peer in snapshot.readable_db.peers}
     ]
     if not backups:
-        return "everything, unless you have a backup: the inventory names none of this cluster that lies elsewhere"
+        return (
+            "all data, unless you have a backup; the inventory lists no backup of this cluster outside the etcd hosts"
+        )
     newest = max(backups, key=lambda db: db.revision)
-    behind = max(db.revision for db in dbs) - newest.revision
-    if behind < 0:
-        return f"cannot be known: {newest.path} is ahead of the disks; is it of a cluster before this one?"
+    lost_revisions = max(db.revision for db in dbs) - newest.revision
+    if lost_revisions < 0:
+        return f"unknown, because {newest.path} has a higher revision than the disks; it may be from an earlier cluster"
     return (
-        f"all since {newest.path} was taken, about {behind} revisions, if it is whole and of this cluster (survey --verify "
-        f"tells; it was last changed {newest.modified})"
+        f"about {lost_revisions} revisions written since backup {newest.path} (last modified {newest.modified}), "
+        "provided that it is intact and from this cluster; run `requorum survey --verify` to check it"
     )

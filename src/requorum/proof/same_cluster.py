@@ -1,7 +1,7 @@
-"""Whether members that answer are one cluster: different ids, everybody in everybody's list, one leader that all know. Pure.
+"""Check that the responding members form one cluster: they have distinct IDs, list each other and share a leader.
 
-Three nodes that were each restored from one snapshot without their own flags are three clusters of one with the same ids,
-the same revision and the same hash: every comparison of their data says that all is well.
+Comparing data is not enough. Three nodes restored from one snapshot without per-member flags form three single-member
+clusters with identical IDs, revisions and hashes.
 """
 
 from collections import Counter
@@ -15,51 +15,53 @@ from requorum.reasons import Reason
 from requorum.shellwords import quote
 
 Lists = Sequence[tuple[Peer, ...] | None]
-"""Each member's list of members, in the members' order; None where it could not be asked."""
+"""The member list that each member returned, in member order, with None for a member that could not be queried."""
 
 
 class Named(Protocol):
-    """A member that is asked."""
+    """The attributes of a queried member that these checks need."""
 
     @property
     def name(self) -> str:
-        """Its name."""
+        """The member's name."""
 
     @property
     def config(self) -> MemberConfig:
-        """Its configuration."""
+        """The member's etcd configuration."""
 
 
 def different(members: Sequence[Named], statuses: Sequence[Mapping[str, Any]]) -> None:
-    """Raises RequorumError unless there are as many member ids as members, all of one cluster."""
+    """Raise RequorumError unless the members report the same cluster ID and distinct member IDs."""
     clusters = {f"{int(status['header']['cluster_id']):x}" for status in statuses}
     if len(clusters) > 1:
         raise RequorumError(f"the members formed different clusters: {', '.join(sorted(clusters))}")
     ids = [int(status["header"]["member_id"]) for status in statuses]
-    twice = [number for number, count in Counter(ids).items() if count > 1]
-    if twice:
-        whose = ", ".join(member.name for member, number in zip(members, ids, strict=True) if number == twice[0])
+    duplicates = [member_id for member_id, count in Counter(ids).items() if count > 1]
+    if duplicates:
+        names = ", ".join(
+            member.name for member, member_id in zip(members, ids, strict=True) if member_id == duplicates[0]
+        )
         raise RequorumError(
-            f"{whose} answer with one member id ({twice[0]:x}): they are not members of one cluster",
-            hint="each is a cluster of its own, or one data dir was copied; no write to one of them reaches the others: stop "
-            "all but one, keep every disk",
+            f"{names} report the same member ID ({duplicates[0]:x}), so they do not form one cluster",
+            hint="either each member is a separate cluster or a data dir was copied, and writes are not "
+            "replicated between them; stop all but one, and keep every disk",
         )
 
 
 def one_cluster(members: Sequence[Named], statuses: Sequence[Mapping[str, Any]], lists: Lists) -> None:
-    """Raises RequorumError with the first thing that shows that they are not one cluster."""
+    """Raise RequorumError unless the members' IDs, member lists and leader show that they form one cluster."""
     different(members, statuses)
     ids = [int(status["header"]["member_id"]) for status in statuses]
     for member, listed in zip(members, lists, strict=True):
         missing = [] if listed is None else _missing(members, ids, listed)
         if missing:
             raise RequorumError(
-                f"{', '.join(missing)} is not in {member.name}'s list of members: they are not one cluster",
-                hint="no write to one of them reaches the others; keep every disk",
+                f"the members do not form one cluster: {member.name}'s member list lacks {', '.join(missing)}",
+                hint="writes are not replicated between these members; keep every disk",
             )
-    led = {int(status.get("leader", 0)) for status in statuses}
-    known = {peer.id for listed in lists for peer in listed or ()}
-    if len(led) > 1 or 0 in led or (known and not led <= known):
+    leaders = {int(status.get("leader", 0)) for status in statuses}
+    listed_ids = {peer.id for listed in lists for peer in listed or ()}
+    if len(leaders) > 1 or 0 in leaders or (listed_ids and not leaders <= listed_ids):
         raise RequorumError(
             "the members do not agree on a leader: "
             + ", ".join(
@@ -70,44 +72,48 @@ def one_cluster(members: Sequence[Named], statuses: Sequence[Mapping[str, Any]],
 
 
 def _missing(members: Sequence[Named], ids: Sequence[int], listed: Sequence[Peer]) -> list[str]:
-    known = {peer.id for peer in listed}
-    return [member.name for member, number in zip(members, ids, strict=True) if number not in known]
+    listed_ids = {peer.id for peer in listed}
+    return [member.name for member, member_id in zip(members, ids, strict=True) if member_id not in listed_ids]
 
 
 def absent(statuses: Sequence[Mapping[str, Any]], lists: Lists, later: Collection[int] = ()) -> tuple[Reason, ...]:
-    """What the cluster lists and nobody answered for, as a warning; not those ids that join later."""
+    """Return a warning about listed members that have no status, except those whose IDs are in ``joining_later``."""
     ids = {int(status["header"]["member_id"]) for status in statuses}
-    silent = sorted(
+    missing = sorted(
         {peer.name or f"{peer.id:x}" for listed in lists for peer in listed or () if peer.id not in ids | {*later}}
     )
     return (
-        (Reason(code="member-not-serving", text=f"members that do not serve: {', '.join(silent)}"),) if silent else ()
+        (Reason(code="member-not-serving", text=f"members that are not serving: {', '.join(missing)}"),)
+        if missing
+        else ()
     )
 
 
 def elsewhere(members: Sequence[Named], statuses: Sequence[Mapping[str, Any]], lists: Lists) -> tuple[Reason, ...]:
-    """The members that their cluster knows under other peer URLs than their configuration has: warnings.
+    """Return a warning for each member whose configured peer URLs differ from those in the member list.
 
-    The others go on calling them where the list says, so they hear of nothing but what they ask for themselves, and a disk
-    that is restored or started later goes by the old address.
+    The other members keep dialing the listed URLs, so the member receives messages only on connections that it opens
+    itself. A disk that is restored or started later also uses the old address.
     """
     listed = next((peers for peers in lists if peers), ())
     peers = {peer.id: peer for peer in listed}
-    out = []
+    warnings = []
     for member, status in zip(members, statuses, strict=True):
-        number = int(status["header"]["member_id"])
-        peer, wanted = peers.get(number), member.config.peer_urls
-        if peer is None or not wanted or _plain(peer.peer_urls) == _plain(wanted):
+        member_id = int(status["header"]["member_id"])
+        peer, configured = peers.get(member_id), member.config.peer_urls
+        if peer is None or not configured or _plain(peer.peer_urls) == _plain(configured):
             continue
-        out.append(
+        warnings.append(
             Reason(
                 code="peer-url-changed",
                 subject=member.name,
-                text=f"the cluster knows {member.name} under the peer URL {', '.join(peer.peer_urls)}, and its "
-                f"configuration says {', '.join(wanted)}: etcdctl member update {number:x} --peer-urls={quote(','.join(wanted))}",
+                text=f"the cluster lists {member.name} with peer URL {', '.join(peer.peer_urls)}, but it is "
+                f"configured with {', '.join(configured)}; run "
+                f"`etcdctl member update {member_id:x} --peer-urls={quote(','.join(configured))}` to update the "
+                "list",
             )
         )
-    return tuple(out)
+    return tuple(warnings)
 
 
 def _plain(urls: Sequence[str]) -> set[str]:

@@ -1,4 +1,4 @@
-"""What only two looks tell: how fast a db grows, and whether a host has slept. Each check leaves a sample on this machine."""
+"""Store a sample of each member on this machine at every check, to detect db growth and suspended hosts."""
 
 import contextlib
 import time
@@ -22,8 +22,13 @@ LINES = 2000
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Sample:
-    """A member ``at`` a time of this machine's. Its host's clocks are in seconds: ``wall`` since 1970, ``awake`` since the boot,
-    and ``asleep`` as far as its kernel knows; all 0 where it has no Python. ``db_in_use`` is in bytes."""
+    """A measurement of a member and its host. The host's three clocks are 0 if it has no Python.
+
+    - ``at``: the Unix time on the operator's machine.
+    - ``wall``: the Unix time on the host.
+    - ``awake``, ``asleep``: the seconds since boot that the host's kernel counts as running and as suspended.
+    - ``db_in_use``: the used size of the db, in bytes.
+    """
 
     at: float
     boot: str
@@ -36,21 +41,21 @@ class Sample:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class History:
-    """A member's samples, the one of now last, and the end of what its etcd has logged."""
+    """A member's samples, oldest first, and the last lines of its server log."""
 
     samples: tuple[Sample, ...] = ()
     log: str = ""
     fault: str = ""
-    """Why no sample could be taken."""
+    """The reason why no sample could be taken, or an empty string."""
 
 
 def of(host: Connection, member: MemberEvidence, db_in_use: int) -> History:
-    """Take a sample of a member that runs, and keep it; what cannot be read or kept is done without."""
+    """Sample a running member, save the sample and return the history. Errors on the history file are ignored."""
     if member.status is None or member.known_deployment is None:
         return History()
     try:
         wall, awake, asleep = (0.0, 0.0, 0.0) if not host.has_python else host.call(net.clocks)
-        boot, log = (
+        boot, server_logs = (
             machine.boot_id(host),
             kinds.of(member.known_deployment).own_log(host, member.known_deployment, LINES),
         )
@@ -64,11 +69,11 @@ def of(host: Connection, member: MemberEvidence, db_in_use: int) -> History:
             samples[:0] = _thinned(decoding.from_json(files.read_file(path), list[Sample]))
         files.make_dir(path.parent)
         files.write_durably(path, msgspec.json.encode(samples))
-    return History(samples=tuple(samples), log=log.get("etcd.log", ""))
+    return History(samples=tuple(samples), log=server_logs.get("etcd.log", ""))
 
 
 def _thinned(samples: Sequence[Sample]) -> list[Sample]:
-    """The first of each hour and of each process, and the last."""
-    recent = [one for one in samples if 0 <= time.time() - one.at < KEPT_SECONDS]
-    firsts = {(one.at // HOUR, one.pids): one for one in reversed(recent)}
-    return sorted({*firsts.values(), *recent[-1:]}, key=lambda one: one.at)
+    """Drop expired samples. Of the rest, keep the first per hour and etcd process, plus the latest."""
+    recent = [sample for sample in samples if 0 <= time.time() - sample.at < KEPT_SECONDS]
+    firsts = {(sample.at // HOUR, sample.pids): sample for sample in reversed(recent)}
+    return sorted({*firsts.values(), *recent[-1:]}, key=lambda sample: sample.at)

@@ -1,4 +1,4 @@
-"""What a member's history says: days to its quota, and that its host has slept. Pure."""
+"""Analyze a member's samples to predict when its db reaches the quota, and to detect a suspended host."""
 
 import contextlib
 import datetime
@@ -15,30 +15,34 @@ from requorum.verdict.model import Finding
 DAY = 86400
 SOON_DAYS = 14
 PAUSE_SECONDS = 10.0
-"""Less is a slow disk, or a time service at work."""
+"""The shortest pause to report, in seconds. Shorter ones are usually a slow disk or a clock adjustment."""
 MEANS = (
-    "Members that wake at different times elect anew, leases run out so that controllers restart, and a machine that never wakes "
-    "has had a power cut. Next time type requorum shutdown --suspend first"
+    "Suspending hosts can trigger elections and expire leases, which restarts controllers. A host that never "
+    "resumes has in effect lost power. Next time, run `requorum shutdown --suspend` first"
 )
 _UNITS = {"h": 3600, "m": 60, "s": 1}
 _PLAIN = re.compile(r"^(\S+ \S+) W \| .*(?:heartbeat on time \(exceeded the \S+ timeout for ([\w.]+))")
 
 
 def growth(member: str, samples: Sequence[Sample], quota: int) -> Iterator[Finding]:
-    """From the low point of the first half of the time to that of the second: between compactions every db grows."""
-    sized = [one for one in samples if one.db_in_use]
+    """Yield a finding if the db will reach its quota within a year at its current growth rate.
+
+    Every db grows between compactions, so the rate compares the smallest size in each half of the sampled period.
+    """
+    sized = [sample for sample in samples if sample.db_in_use]
     if quota <= 0 or not sized or (span := sized[-1].at - sized[0].at) < HOUR:
         return
     middle = sized[0].at + span / 2
-    then, now = (
-        min((one for one in sized if (one.at > middle) == late), key=lambda one: one.db_in_use)
+    early_low, late_low = (
+        min((sample for sample in sized if (sample.at > middle) == late), key=lambda sample: sample.db_in_use)
         for late in (False, True)
     )
-    daily = (now.db_in_use - then.db_in_use) / max(now.at - then.at, span / 2) * DAY
-    if daily > 0 and (days := max(quota - sized[-1].db_in_use, 0) / daily) < 365:
+    bytes_per_day = (late_low.db_in_use - early_low.db_in_use) / max(late_low.at - early_low.at, span / 2) * DAY
+    if bytes_per_day > 0 and (days := max(quota - sized[-1].db_in_use, 0) / bytes_per_day) < 365:
         text = (
-            f"its db grows by {daily / (1 << 20):.0f} MiB a day (over the last {duration(span)}), and reaches its quota in about "
-            f"{days:.0f} days: requorum maintain --dry-run shows what fills it"
+            f"the db grew by {bytes_per_day / (1 << 20):.0f} MiB per day over the last {duration(span)}, and at that "
+            f"rate will reach its quota in about {days:.0f} days; run `requorum maintain --dry-run` to see what "
+            "uses the space"
         )
         yield Finding(
             code="db-growth", level="warning" if days < SOON_DAYS else "info", subject=member, text=text, name="growth"
@@ -46,20 +50,21 @@ def growth(member: str, samples: Sequence[Sample], quota: int) -> Iterator[Findi
 
 
 def sleep(member: str, history: History) -> Iterator[Finding]:
-    """A warning for a day after it happened under a running etcd; where nobody knows when, a note."""
+    """Yield a finding if the member's host was suspended.
+
+    The level is warning if this happened in the last day while etcd was running, and info otherwise.
+    """
     if not history.samples:
         return
-    now = history.samples[-1]
+    latest = history.samples[-1]
     signs = [
         sign
         for before, after in itertools.pairwise(history.samples)
-        if now.at - after.at < DAY and (before.boot, before.pids) == (after.boot, after.pids)
+        if latest.at - after.at < DAY and (before.boot, before.pids) == (after.boot, after.pids)
         if (sign := _between(before, after))
     ][-1:]
-    if (pause := longest_pause(history.log, (now.wall or now.at) - DAY)) >= PAUSE_SECONDS:
-        signs.append(
-            f"its etcd logged that it stood still for {duration(pause)}: a paused machine, or a disk that hung"
-        )
+    if (pause := longest_pause(history.log, (latest.wall or latest.at) - DAY)) >= PAUSE_SECONDS:
+        signs.append(f"etcd logged a stall of {duration(pause)}, which suggests a paused machine or a hung disk")
     if signs:
         yield Finding(
             code="host-suspended",
@@ -68,35 +73,41 @@ def sleep(member: str, history: History) -> Iterator[Finding]:
             text=f"{'; '.join(signs)}. {MEANS}",
             name="suspended",
         )
-    elif now.asleep >= PAUSE_SECONDS:
-        text = f"its host has been suspended for {duration(now.asleep)} since it booted. {MEANS}"
+    elif latest.asleep >= PAUSE_SECONDS:
+        text = f"the host has spent {duration(latest.asleep)} suspended since it booted. {MEANS}"
         yield Finding(code="host-suspended", level="info", subject=member, text=text, name="suspended")
 
 
 def _between(before: Sample, after: Sample) -> str:
-    """A kernel counts the time that it was suspended; one that its hypervisor pauses only finds the wall clock moved."""
+    """Describe a suspension or clock jump between two samples, or return an empty string.
+
+    The kernel counts the time that it spends suspended, but a pause by the hypervisor shows only as a clock jump.
+    """
     if (slept := after.asleep - before.asleep) >= PAUSE_SECONDS:
-        return f"its host was suspended for {duration(slept)} while etcd ran"
+        return f"the host was suspended for {duration(slept)} while etcd was running"
     jump = (after.wall - before.wall) - (after.awake - before.awake)
     if abs(jump) < PAUSE_SECONDS:
         return ""
-    way = "forward" if jump > 0 else "back"
+    direction = "forward" if jump > 0 else "back"
     return (
-        f"its clock jumped {duration(abs(jump))} {way} while etcd ran, without a boot: the machine was "
-        f"paused, or its clock set"
+        f"the host's clock jumped {direction} by {duration(abs(jump))} while etcd was running, so either the machine "
+        "was paused or the clock was set"
     )
 
 
 def longest_pause(log: str, since: float) -> float:
-    """By how many seconds a leader's heartbeat was late at most, since a time; etcd 3.4's plain lines are taken to be in UTC."""
+    """Return the longest leader heartbeat delay, in seconds, that the server log shows after the Unix time ``since``.
+
+    Timestamps in the plain-text format of etcd 3.4 are assumed to be UTC.
+    """
     longest = 0.0
     for line in (line for line in log.splitlines() if output.LATE_HEARTBEAT in line):
         with contextlib.suppress(ValueError, LookupError, TypeError, OverflowError, RecursionError):
             plain = _PLAIN.match(line)
-            said = (
+            fields = (
                 {"ts": f"{plain[1]}Z", "exceeded-duration": plain[2]} if plain else json.loads(line[line.index("{") :])
             )
-            if datetime.datetime.fromisoformat(said["ts"]).timestamp() >= since:
-                parts = re.findall(r"([\d.]{1,20})([^\d.]+)", said["exceeded-duration"])
+            if datetime.datetime.fromisoformat(fields["ts"]).timestamp() >= since:
+                parts = re.findall(r"([\d.]{1,20})([^\d.]+)", fields["exceeded-duration"])
                 longest = max(longest, sum(float(number) * _UNITS.get(unit, 0) for number, unit in parts))
     return longest
