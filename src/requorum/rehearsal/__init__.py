@@ -1,5 +1,5 @@
-"""The disaster, rehearsed on this machine: real etcd processes, loaded, killed, wrecked, recovered, and audited.
+"""Rehearse a disaster on this machine: load a real etcd cluster, kill it, damage its disks, recover it and audit it.
 
-It drives requorum as a child process with a plain inventory, as an operator would; nothing in requorum knows that it is
-a rehearsal. The auditor and the writers import nothing of what they audit.
+requorum runs as a child process with an ordinary inventory, so it behaves exactly as it does for an operator. The audit
+and the load generator import none of the code that they check.
 """

@@ -1,7 +1,8 @@
-"""The audit: every write that a client saw acknowledged, looked for on every member by itself.
+"""Check each member separately for every write that was acknowledged to a client.
 
-An operation that was not answered may have happened or not; both are right. A write is lost when the member's history
-lacks it at the revision that the client was told or, where the history was compacted, when the final state is older.
+A request without a response may or may not have been applied, and both outcomes are valid. An acknowledged write is
+lost if the member's history lacks it at the acknowledged revision. If the history was compacted, it is lost if the
+key's final state is older.
 """
 
 import ssl
@@ -15,8 +16,13 @@ from requorum.rehearsal.load import DELETE, KEYS, PUT, Operation
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Audit:
-    """What was found. ``lost`` are acknowledged writes that some member lacks; ``wrong`` is anything that must never
-    be: foreign values, members that differ, writes whose guard had failed."""
+    """The result of an audit.
+
+    - ``lost``: acknowledged writes that at least one member lacks.
+    - ``wrong``: consistency violations, such as unknown values, differing members, or writes of failed transactions.
+    - ``with_history``: whether every member's full history was available.
+    - ``surfaced``: the number of unacknowledged writes in the final state.
+    """
 
     acknowledged: int
     lost: tuple[Operation, ...]
@@ -26,10 +32,10 @@ class Audit:
 
 
 def audit(operations: Sequence[Operation], members: Mapping[str, str], context: ssl.SSLContext | None = None) -> Audit:
-    """Read every member (name to client URL) by serializable reads, and compare."""
+    """Compare ``operations`` with each member's data, using serializable reads. ``members`` maps names to client URLs."""
     acknowledged = [operation for operation in operations if operation.acknowledged]
     lost: set[Operation] = set()
-    wrong: list[str] = []
+    violations: list[str] = []
     states: dict[str, dict[str, Stored]] = {}
     with_history, surfaced = True, 0
     for name, url in members.items():
@@ -37,9 +43,9 @@ def audit(operations: Sequence[Operation], members: Mapping[str, str], context: 
         try:
             state = {kv.key: kv for kv in gateway.read_all() if kv.key.startswith(KEYS)}
             revision = gateway.revision()
-            missing, bad, surfaced = _final_state(operations, state)
+            missing, member_violations, surfaced = _final_state(operations, state)
             lost |= missing
-            wrong += [f"{name}: {text}" for text in bad]
+            violations += [f"{name}: {text}" for text in member_violations]
             try:
                 lost |= _history(acknowledged, gateway.history(1, revision)) if revision > 1 else set(acknowledged)
             except Compacted:
@@ -48,34 +54,36 @@ def audit(operations: Sequence[Operation], members: Mapping[str, str], context: 
             gateway.close()
         states[name] = state
     first = next(iter(states.values()), {})
-    wrong += [f"{name} differs from {next(iter(states))}" for name, state in states.items() if state != first]
+    violations += [f"{name} differs from {next(iter(states))}" for name, state in states.items() if state != first]
     return Audit(
         acknowledged=len(acknowledged),
         lost=tuple(sorted(lost, key=lambda operation: operation.revision)),
-        wrong=tuple(wrong),
+        wrong=tuple(violations),
         with_history=with_history,
         surfaced=surfaced,
     )
 
 
 def _final_state(operations: Sequence[Operation], state: Mapping[str, Stored]) -> tuple[set[Operation], list[str], int]:
-    """The acknowledged writes that the final state lacks, what must never be, and how many unanswered writes are there."""
-    told: dict[str, list[Operation]] = defaultdict(list)
-    unanswered: dict[str, list[Operation]] = defaultdict(list)
+    """Check a member's final state. Return the lost writes, the violations and the count of unacknowledged writes
+    found.
+    """
+    acknowledged: dict[str, list[Operation]] = defaultdict(list)
+    unacknowledged: dict[str, list[Operation]] = defaultdict(list)
     for operation in operations:
         if operation.acknowledged:
-            told[operation.key].append(operation)
+            acknowledged[operation.key].append(operation)
         elif operation.revision == 0 and operation.key:
-            unanswered[operation.key].append(operation)
+            unacknowledged[operation.key].append(operation)
     lost: set[Operation] = set()
-    wrong: list[str] = []
+    violations: list[str] = []
     surfaced = 0
-    for key in told.keys() | unanswered.keys():
-        acked = sorted(told[key], key=lambda operation: operation.revision)
-        maybe = unanswered[key]
+    for key in acknowledged.keys() | unacknowledged.keys():
+        acked = sorted(acknowledged[key], key=lambda operation: operation.revision)
+        uncertain = unacknowledged[key]
         stored = state.get(key)
         if stored is None:
-            if not any(operation.kind == DELETE for operation in maybe):
+            if not any(operation.kind == DELETE for operation in uncertain):
                 lost |= set(_after_last_delete(acked))
             continue
         match = next(
@@ -84,31 +92,33 @@ def _final_state(operations: Sequence[Operation], state: Mapping[str, Stored]) -
         )
         if match is not None:
             if (match.value, match.lease) != (stored.value, stored.lease):
-                wrong.append(f"{key} at revision {stored.mod_revision} is not what was written")
+                violations.append(f"{key} at revision {stored.mod_revision} differs from what the client wrote")
             lost |= {operation for operation in acked if operation.revision > stored.mod_revision}
-        elif any(operation.kind == PUT and operation.value == stored.value for operation in maybe):
+        elif any(operation.kind == PUT and operation.value == stored.value for operation in uncertain):
             surfaced += 1
             lost |= {operation for operation in acked if operation.revision > stored.mod_revision}
         else:
-            wrong.append(f"{key} holds a value that nobody wrote at revision {stored.mod_revision}")
-    wrong += [f"{key} is there, but nobody wrote it" for key in state.keys() - told.keys() - unanswered.keys()]
-    return lost, wrong, surfaced
+            violations.append(f"{key} has a value that no client wrote at revision {stored.mod_revision}")
+    violations += [
+        f"{key} exists, but no client wrote it" for key in state.keys() - acknowledged.keys() - unacknowledged.keys()
+    ]
+    return lost, violations, surfaced
 
 
 def _after_last_delete(acked: Sequence[Operation]) -> list[Operation]:
-    """The acknowledged puts of a key that is not there, but for those that were deleted again."""
-    out: list[Operation] = []
+    """Return the acknowledged puts of one key that follow its last acknowledged delete."""
+    puts: list[Operation] = []
     for operation in acked:
-        out = [] if operation.kind == DELETE else [*out, operation]
-    return out
+        puts = [] if operation.kind == DELETE else [*puts, operation]
+    return puts
 
 
 def _history(acknowledged: Iterable[Operation], events: Iterable[tuple[bool, Stored]]) -> set[Operation]:
-    """The acknowledged writes that a member's history lacks."""
-    seen = {(kv.mod_revision, kv.key): (deleted, kv) for deleted, kv in events}
+    """Return the acknowledged writes that are missing from a member's watch ``events``."""
+    recorded = {(kv.mod_revision, kv.key): (deleted, kv) for deleted, kv in events}
     lost = set()
     for operation in acknowledged:
-        deleted, kv = seen.get((operation.revision, operation.key), (None, None))
+        deleted, kv = recorded.get((operation.revision, operation.key), (None, None))
         if (
             kv is None
             or deleted != (operation.kind == DELETE)

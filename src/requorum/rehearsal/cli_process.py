@@ -1,4 +1,4 @@
-"""requorum as a child process, as an operator types it."""
+"""Run the requorum CLI as a child process, as an operator would."""
 
 import contextlib
 import json
@@ -16,32 +16,34 @@ COMMAND_SECONDS = 300.0
 
 
 class WrongEnd(Exception):
-    """requorum ended otherwise than it should."""
+    """A requorum command ended with an unexpected exit code or result."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Driver:
-    """Runs ``requorum`` with a state folder of its own; everything it prints is kept in ``log``."""
+    """A runner for requorum commands that uses a private state directory and appends all output to ``requorum.log``."""
 
     root: Path
     inventory: Path
 
     @property
     def state(self) -> Path:
-        """The state folder of its runs."""
+        """The state directory that the commands use."""
         return self.root / "state"
 
-    def _argv(self, words: Sequence[str]) -> list[str]:
-        return [sys.executable, "-m", "requorum.cli.main", *words]
+    def _argv(self, arguments: Sequence[str]) -> list[str]:
+        return [sys.executable, "-m", "requorum.cli.main", *arguments]
 
     def _env(self) -> dict[str, str]:
-        path = os.pathsep.join(filter(None, sys.path))  # out of the single file, no Python finds requorum by itself
+        path = os.pathsep.join(filter(None, sys.path))  # needed to import requorum from a .pyz
         return {**os.environ, "PYTHONPATH": path, "REQUORUM_STATE_DIR": str(self.state), "NO_COLOR": "1"}
 
     def json(self, *words: str, codes: Sequence[int] = (0,)) -> dict[str, Any]:
-        """Run a command with ``-o json``; returns its answer. Raises WrongEnd for another exit code."""
+        """Run a command with ``-o json`` and parse its output. Raises UnexpectedResult if the exit code is not in
+        ``codes``.
+        """
         argv = self._argv([*words, "-o", "json"])
-        done = subprocess.run(
+        process = subprocess.run(
             argv,
             stdin=subprocess.DEVNULL,
             capture_output=True,
@@ -51,15 +53,17 @@ class Driver:
             check=False,
         )
         with (self.root / "requorum.log").open("a") as log:
-            log.write(f"$ requorum {' '.join(words)}\n{done.stderr}{done.stdout}\nexit {done.returncode}\n")
-        if done.returncode not in codes:
-            raise WrongEnd(f"requorum {words[0]} ended with exit code {done.returncode}: {done.stderr.strip()[-800:]}")
-        answer = json.loads(done.stdout)
-        assert isinstance(answer, dict)
-        return answer
+            log.write(f"$ requorum {' '.join(words)}\n{process.stderr}{process.stdout}\nexit {process.returncode}\n")
+        if process.returncode not in codes:
+            raise WrongEnd(
+                f"requorum {words[0]} exited with code {process.returncode}: {process.stderr.strip()[-800:]}"
+            )
+        report = json.loads(process.stdout)
+        assert isinstance(report, dict)
+        return report
 
     def killed_at(self, kind: str, *words: str) -> str:
-        """Start a command, SIGKILL it once its journal says that a step of this kind has begun; returns the run."""
+        """Start a command, send it SIGKILL once its journal shows a step of this ``kind``, and return the run ID."""
         argv = self._argv([*words, "-o", "json"])
         with (self.root / "requorum.log").open("ab") as log:
             child = subprocess.Popen(argv, stdin=subprocess.DEVNULL, stdout=log, stderr=log, env=self._env())
@@ -70,9 +74,9 @@ class Driver:
                     if f"-{kind}/".encode() in journal.read_bytes():
                         return journal.parent.name
                 if child.poll() is not None:
-                    raise WrongEnd(f"requorum ended with {child.returncode} before it could be killed")
+                    raise WrongEnd(f"requorum exited with code {child.returncode} before it could be killed")
                 if time.monotonic() > deadline:
-                    raise WrongEnd("requorum did not come to the step where it was to be killed")
+                    raise WrongEnd(f"timed out waiting for requorum to reach step '{kind}'")
                 time.sleep(0.001)
         finally:
             with contextlib.suppress(ProcessLookupError):

@@ -1,4 +1,4 @@
-"""A throwaway etcd cluster on loopback: config files, an inventory, real processes, and their end."""
+"""Configure, start and kill a temporary etcd cluster on the loopback interface."""
 
 import atexit
 import errno
@@ -18,17 +18,17 @@ from requorum.rehearsal.gateway import Gateway, NoAnswer
 
 START_SECONDS = 60.0
 PORTS = (10_000, 32_000)
-"""Below the range out of which outgoing connections get theirs: a member must find its port free when it comes back."""
+"""The port range for members. It is below the ephemeral range, so a port is still free when its member restarts."""
 MOST_RESERVED = 400
-"""So many ports are kept reserved, at a file descriptor each; the oldest clusters of this process are long gone then."""
+"""The maximum number of reserved ports, each of which costs a file descriptor. The oldest is released first."""
 _RESERVED: deque[socket.socket] = deque()
 END_SECONDS = 30.0
-"""A killed process is gone by then, unless its disk hangs."""
+"""How long to wait for killed processes to exit. Only a hung disk should take longer."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Member:
-    """One member on loopback."""
+    """A member of the temporary cluster."""
 
     name: str
     folder: Path
@@ -37,18 +37,20 @@ class Member:
 
     @property
     def config(self) -> Path:
-        """The file that etcd is started with."""
+        """The path of the member's etcd configuration file."""
         return self.folder / "etcd.yaml"
 
     @property
     def data_dir(self) -> Path:
-        """etcd's data dir."""
+        """The path of the member's data dir."""
         return self.folder / "data"
 
 
 def free_ports(count: int) -> list[int]:
-    """Loopback ports that nobody listens on now, that the kernel gives to no outgoing connection, and that no other rehearsal
-    was given: its members may be dead just now, and come back. Raises OSError where there are not so many."""
+    """Reserve and return ``count`` unused loopback ports. Raises OSError if too few are available.
+
+    Ports reserved by other rehearsals are skipped, because their members may be down only temporarily.
+    """
     ports: list[int] = []
     for port in random.SystemRandom().sample(range(*PORTS), len(range(*PORTS))):
         if len(ports) == count:
@@ -57,20 +59,23 @@ def free_ports(count: int) -> list[int]:
             if connection.connect_ex(("127.0.0.1", port)) != 0 and _reserve(port):
                 ports.append(port)
     if len(ports) < count:
-        raise OSError(errno.EADDRNOTAVAIL, f"no {count} free ports from {PORTS[0]} to {PORTS[1] - 1}")
+        raise OSError(errno.EADDRNOTAVAIL, f"cannot find {count} free ports between {PORTS[0]} and {PORTS[1] - 1}")
     return ports
 
 
 def _reserve(port: int) -> bool:
-    """Reserve a port among all rehearsals of this machine's network for as long as this process lives: a socket without a file
-    (abstract, unix(7)) bears its number. False where it is taken; where there are no such sockets nothing is reserved."""
-    name = socket.socket(socket.AF_UNIX)
+    """Reserve a port against other rehearsals until this process exits. Return False if it is already reserved.
+
+    The reservation is an abstract socket named after the port (see unix(7)). On systems without abstract sockets,
+    nothing is reserved and the result is True.
+    """
+    reservation = socket.socket(socket.AF_UNIX)
     try:
-        name.bind(f"\0requorum-port-{port}")
+        reservation.bind(f"\0requorum-port-{port}")
     except OSError as err:
-        name.close()
+        reservation.close()
         return err.errno != errno.EADDRINUSE
-    _RESERVED.append(name)
+    _RESERVED.append(reservation)
     if len(_RESERVED) > MOST_RESERVED:
         _RESERVED.popleft().close()
     return True
@@ -85,12 +90,13 @@ def _release_ports() -> None:
 def lay_out(
     root: Path, members: int, etcd_dir: Path, name: str, *, later: int = 0, ports: Sequence[int] = ()
 ) -> list[Member]:
-    """Write each member's config file and the cluster's inventory. The last ``later`` ones join when the others run.
+    """Write each member's configuration file and the cluster's inventory, and return the members.
 
-    ``ports`` holds a peer port and a client port for each member; by default free ones are chosen.
+    The last ``joining_later`` members are configured to join an existing cluster. ``ports`` has a peer port and a
+    client port for each member, and defaults to free ports.
     """
     ports = ports or free_ports(2 * members)
-    found = [
+    configured = [
         Member(
             name=f"m{n + 1}",
             folder=root / f"m{n + 1}",
@@ -99,10 +105,10 @@ def lay_out(
         )
         for n in range(members)
     ]
-    for number, member in enumerate(found):
+    for number, member in enumerate(configured):
         joins = number >= members - later
-        together = ",".join(
-            f"{other.name}={other.peer_url}" for other in found[: number + 1 if joins else members - later]
+        initial_cluster = ",".join(
+            f"{other.name}={other.peer_url}" for other in configured[: number + 1 if joins else members - later]
         )
         member.folder.mkdir(parents=True)
         member.config.write_text(
@@ -113,7 +119,7 @@ def lay_out(
             f"initial-advertise-peer-urls: {member.peer_url}\n"
             f"listen-client-urls: {member.client_url}\n"
             f"advertise-client-urls: {member.client_url}\n"
-            f"initial-cluster: {together}\n"
+            f"initial-cluster: {initial_cluster}\n"
             f"initial-cluster-token: {name}\n"
             f"initial-cluster-state: {'existing' if joins else 'new'}\n"
             f"logger: zap\n"
@@ -122,14 +128,14 @@ def lay_out(
     lines = ["schema: requorum/Inventory/v1", f"cluster: {name}", f"tools: {etcd_dir}", "hosts:"]
     lines += [
         f"  {member.name}:\n    roles: [etcd]\n    etcd: {{deployment: process, config: {member.config}}}"
-        for member in found
+        for member in configured
     ]
     (root / "inventory.yaml").write_text("\n".join(lines) + "\n")
-    return found
+    return configured
 
 
 def start(members: Sequence[Member], etcd_dir: Path) -> list["subprocess.Popen[bytes]"]:
-    """Start all members and wait until each answers; raises TimeoutError."""
+    """Start the members, wait until each responds, and return their processes. Raises TimeoutError if one does not."""
     running = []
     for member in members:
         with (member.folder / "etcd.log").open("ab") as log:
@@ -150,7 +156,7 @@ def start(members: Sequence[Member], etcd_dir: Path) -> list["subprocess.Popen[b
 
 
 def wait_ready(member: Member, deadline: float) -> None:
-    """Wait until a member serves: a learner serves nothing but this answer."""
+    """Wait until the member serves a read, or rejects it as a learner. ``deadline`` is a ``time.monotonic()`` value."""
     while True:
         gateway = Gateway(member.client_url)
         try:
@@ -159,7 +165,7 @@ def wait_ready(member: Member, deadline: float) -> None:
             if output.NOT_FOR_LEARNER in str(err):
                 return
             if time.monotonic() > deadline:
-                raise TimeoutError(f"{member.name} does not answer: {err}") from err
+                raise TimeoutError(f"{member.name} is not responding: {err}") from err
             time.sleep(0.05)
         else:
             return
@@ -168,7 +174,7 @@ def wait_ready(member: Member, deadline: float) -> None:
 
 
 def kill_at_once(running: Sequence["subprocess.Popen[bytes]"]) -> None:
-    """SIGKILL every member in the same instant, and reap them."""
+    """Send SIGKILL to all the processes at once, then reap them."""
     for process in running:
         process.send_signal(signal.SIGKILL)
     for process in running:
@@ -176,19 +182,19 @@ def kill_at_once(running: Sequence["subprocess.Popen[bytes]"]) -> None:
 
 
 def end_all_below(root: Path) -> int:
-    """SIGKILL every process that names something below ``root`` in its command line, and wait until none is left: one may just
-    have been started by another, and a port is free only once its process is gone. Returns how many signals that took.
+    """Kill every process whose command line contains a path under ``root``, and return the number of signals sent.
 
-    Members that requorum started are not children of the rehearsal: they are found by what they run on.
+    Members that requorum started are not children of the rehearsal, so they must be found by path. The scan repeats
+    until none is left, because one may have just spawned another, and ports are freed only on exit.
     """
-    mark, ended, deadline = os.fsencode(root) + b"/", 0, time.monotonic() + END_SECONDS
-    while (count := _kill_all(mark)) and time.monotonic() < deadline:
-        ended += count
+    path_prefix, signals_sent, deadline = os.fsencode(root) + b"/", 0, time.monotonic() + END_SECONDS
+    while (count := _kill_all(path_prefix)) and time.monotonic() < deadline:
+        signals_sent += count
         time.sleep(0.02)
-    return ended
+    return signals_sent
 
 
-def _kill_all(mark: bytes) -> int:
+def _kill_all(path_prefix: bytes) -> int:
     killed = 0
     for entry in Path("/proc").iterdir():
         if not entry.name.isdigit() or int(entry.name) == os.getpid():
@@ -197,7 +203,7 @@ def _kill_all(mark: bytes) -> int:
             command = (entry / "cmdline").read_bytes()
         except OSError:
             continue
-        if mark in command:
+        if path_prefix in command:
             try:
                 os.kill(int(entry.name), signal.SIGKILL)
             except OSError:

@@ -1,4 +1,4 @@
-"""What one rehearsal works with."""
+"""The state that the parts of a rehearsal share."""
 
 import subprocess
 from collections.abc import Callable
@@ -16,7 +16,10 @@ Show = Callable[[str, bool], None]
 
 @dataclass(slots=True, kw_only=True)
 class Stage:
-    """What one rehearsal works with. ``show`` is told what goes on: a line, and whether it is worth keeping."""
+    """The cluster, load generator and CLI runner of one rehearsal.
+
+    ``show`` receives each progress line and whether that line should stay on the screen.
+    """
 
     root: Path
     etcd_dir: Path
@@ -30,9 +33,9 @@ class Stage:
     after_wreck: dict[str, wreck.Fingerprint] = field(default_factory=dict)
 
     def tell(self, text: str) -> None:
-        """A line that stays."""
+        """Show a line that stays on the screen."""
         self.show(text, True)
 
     def tell_live(self, text: str) -> None:
-        """A line that the next one replaces."""
+        """Show a progress line that the next line overwrites."""
         self.show(text, False)

@@ -1,7 +1,7 @@
-"""The ways in which a disk comes back damaged: each as one function on a data dir, aimed by a random generator.
+"""Functions that each damage a data dir in one way, using a random generator to choose the position.
 
-Their names and what etcd makes of each are those of the damage matrix that requorum's verdicts are held against
-(``tests/damage``). A function raises :class:`Missed` where a data dir has nothing to hit: no second WAL file, say.
+The damage matrix in ``tests/damage`` uses them by name to test the verdicts. A function raises :class:`NotApplicable`
+if the data dir lacks its target, such as a second WAL file.
 """
 
 import os
@@ -23,18 +23,18 @@ Damage = Callable[[Path, Random], object]
 
 
 class Missed(Exception):
-    """There is nothing in this data dir that could be damaged in this way."""
+    """The data dir lacks the file or record that this kind of damage targets."""
 
 
 def write_at(path: str | Path, offset: int, content: bytes) -> None:
-    """Overwrite some bytes of a file."""
+    """Overwrite a file with ``content``, starting at byte ``offset``."""
     with open(path, "r+b") as file:
         file.seek(offset)
         file.write(content)
 
 
 def flip_bit(path: str | Path, offset: int, rng: Random) -> None:
-    """Flip one bit of one byte."""
+    """Flip a random bit in the byte at ``offset``."""
     with open(path, "r+b") as file:
         file.seek(offset)
         byte = file.read(1)[0]
@@ -47,7 +47,7 @@ def _layout(data_dir: Path) -> datadir.Layout:
 
 
 def segments(data_dir: Path) -> list[str]:
-    """The WAL files in order."""
+    """Return the paths of the WAL files, oldest first."""
     return [segment.path for segment in waldir.segments_of(_layout(data_dir).wal_dir)]
 
 
@@ -60,42 +60,42 @@ def _entries(data_dir: Path) -> list[Record]:
 
 
 def _last_entries(data_dir: Path) -> list[Record]:
-    """The entries of the last WAL file that has any."""
+    """Return the entries of the last WAL file that contains any."""
     records = _entries(data_dir)
     if not records:
-        raise Missed("no entry in the log")
+        raise Missed("the WAL has no entries")
     return [record for record in records if record.path == records[-1].path]
 
 
 def consistent_index(data_dir: Path) -> int:
-    """What the db counts as applied."""
+    """Return the index of the last entry that the db has applied."""
     return dbfile.read_facts(_layout(data_dir).db).consistent_index
 
 
 def none(data_dir: Path, rng: Random) -> None:
-    """Nothing but the power cut."""
+    """Leave the data dir undamaged."""
 
 
 def oldest_wal_gone(data_dir: Path, rng: Random) -> None:
-    """The first WAL file is missing."""
+    """Delete the oldest WAL file."""
     _several(data_dir, 2)
     os.remove(segments(data_dir)[0])
 
 
 def middle_wal_gone(data_dir: Path, rng: Random) -> None:
-    """A WAL file between others is missing."""
+    """Delete the second of at least three WAL files."""
     _several(data_dir, 3)
     os.remove(segments(data_dir)[1])
 
 
 def last_wal_gone(data_dir: Path, rng: Random) -> None:
-    """The last WAL file is missing."""
+    """Delete the last WAL file."""
     _several(data_dir, 2)
     os.remove(segments(data_dir)[-1])
 
 
 def wal_gone(data_dir: Path, rng: Random) -> None:
-    """No WAL file is left."""
+    """Delete all WAL files."""
     for path in segments(data_dir):
         os.remove(path)
 
@@ -106,13 +106,13 @@ def _several(data_dir: Path, count: int) -> None:
 
 
 def last_wal_cut_in_a_record(data_dir: Path, rng: Random) -> None:
-    """The last WAL file ends within its last entry."""
+    """Truncate the last WAL file in the middle of its last entry."""
     last = _last_entries(data_dir)[-1]
     os.truncate(last.path, last.offset + 8 + max((last.end - last.offset) // 2, 4))
 
 
 def last_wal_cut_between_records(data_dir: Path, rng: Random) -> None:
-    """The last WAL file ends cleanly, some entries too early."""
+    """Truncate the last WAL file at a record boundary, dropping a few entries."""
     records = _last_entries(data_dir)
     if len(records) < 3:
         raise Missed("too few entries in the last WAL file")
@@ -120,13 +120,13 @@ def last_wal_cut_between_records(data_dir: Path, rng: Random) -> None:
 
 
 def last_wal_halved(data_dir: Path, rng: Random) -> None:
-    """The last WAL file has lost its second half."""
+    """Truncate the last WAL file to half of its used length."""
     last = _last_entries(data_dir)[-1]
     os.truncate(last.path, last.end // 2)
 
 
 def middle_wal_cut(data_dir: Path, rng: Random) -> None:
-    """A WAL file before the last ends within a record."""
+    """Truncate the second-to-last WAL file in the middle of a record."""
     _several(data_dir, 2)
     path = segments(data_dir)[-2]
     last = [record for record in _entries(data_dir) if record.path == path][-1]
@@ -134,41 +134,41 @@ def middle_wal_cut(data_dir: Path, rng: Random) -> None:
 
 
 def last_wal_flipped(data_dir: Path, rng: Random) -> None:
-    """One bit is wrong in an entry of the last WAL file."""
+    """Flip a bit in an entry of the last WAL file."""
     _flip(rng.choice(_last_entries(data_dir)[:-1] or _last_entries(data_dir)), rng)
 
 
 def middle_wal_flipped(data_dir: Path, rng: Random) -> None:
-    """One bit is wrong in an entry of a WAL file before the last."""
+    """Flip a bit in an entry of the second-to-last WAL file."""
     _several(data_dir, 2)
     path = segments(data_dir)[-2]
     _flip(rng.choice([record for record in _entries(data_dir) if record.path == path]), rng)
 
 
 def tail_flipped(data_dir: Path, rng: Random, but: Collection[int] = ()) -> int:
-    """One bit is wrong in an entry that the db does not hold yet, and that is none of ``but``; returns its index."""
-    above = consistent_index(data_dir)
-    records = [record for record in _entries(data_dir) if waldir.entry_index(record.data) > above]
+    """Flip a bit in an entry that the db has not applied, and return its index. Indexes in ``exclude`` are skipped."""
+    applied_index = consistent_index(data_dir)
+    records = [record for record in _entries(data_dir) if waldir.entry_index(record.data) > applied_index]
     records = [record for record in records[:-1] if waldir.entry_index(record.data) not in but]
     if not records:
-        raise Missed("the log holds nothing above the db")
-    hit = rng.choice(records)
-    _flip(hit, rng)
-    return waldir.entry_index(hit.data)
+        raise Missed("the WAL has no suitable unapplied entry")
+    target = rng.choice(records)
+    _flip(target, rng)
+    return waldir.entry_index(target.data)
 
 
 def _flip(record: Record, rng: Random) -> None:
-    """Hit the second half of the entry's data: its index stays readable, as in most of a record's bytes."""
+    """Flip a bit in the second half of an entry's data. As with most random flips, the index stays readable."""
     flip_bit(record.path, record.end - 8 - rng.randrange(max(len(record.data) // 2 - 8, 1)), rng)
 
 
 def length_zeroed(data_dir: Path, rng: Random) -> None:
-    """The length of a record in the last WAL file is zero: etcd takes it for the end."""
+    """Zero the length field of a record in the last WAL file. etcd treats that as the end of the WAL."""
     write_at(_middle(data_dir).path, _middle(data_dir).offset, bytes(8))
 
 
 def block_zeroed_in_the_log(data_dir: Path, rng: Random) -> None:
-    """4 KiB of zeroes in the last WAL file."""
+    """Zero a 4 KiB block in the last WAL file."""
     middle = _middle(data_dir)
     write_at(middle.path, (middle.offset + 4095) // 4096 * 4096, bytes(4096))
 
@@ -179,13 +179,13 @@ def _middle(data_dir: Path) -> Record:
 
 
 def last_sector_zeroed(data_dir: Path, rng: Random) -> None:
-    """A sector of the last record that spans one never reached the disk, nor anything behind it."""
+    """Simulate a torn write: in the last entry that crosses a sector boundary, zero the file from that boundary on."""
     for last in reversed(_last_entries(data_dir)):
         sector = (last.offset // scan.SECTOR + 1) * scan.SECTOR
         if sector < last.end:
             write_at(last.path, sector, bytes(os.path.getsize(last.path) - sector))
             return
-    raise Missed("no record spans a sector")
+    raise Missed("no WAL record crosses a sector boundary")
 
 
 def _snaps(data_dir: Path) -> list[str]:
@@ -193,14 +193,14 @@ def _snaps(data_dir: Path) -> list[str]:
 
 
 def newest_snap_gone(data_dir: Path, rng: Random) -> None:
-    """The newest .snap file is missing."""
+    """Delete the newest .snap file."""
     if not _snaps(data_dir):
         raise Missed("no .snap file")
     os.remove(_snaps(data_dir)[0])
 
 
 def newest_snap_flipped(data_dir: Path, rng: Random) -> None:
-    """One bit is wrong in the newest .snap file."""
+    """Flip a bit in the newest .snap file."""
     if not _snaps(data_dir):
         raise Missed("no .snap file")
     path = _snaps(data_dir)[0]
@@ -208,7 +208,7 @@ def newest_snap_flipped(data_dir: Path, rng: Random) -> None:
 
 
 def snaps_gone(data_dir: Path, rng: Random) -> None:
-    """No .snap file is left."""
+    """Delete all .snap files."""
     if not _snaps(data_dir):
         raise Missed("no .snap file")
     for path in _snaps(data_dir):
@@ -216,113 +216,115 @@ def snaps_gone(data_dir: Path, rng: Random) -> None:
 
 
 def snaps_and_oldest_wal_gone(data_dir: Path, rng: Random) -> None:
-    """No .snap file is left, and the log does not reach back to its start."""
+    """Delete all .snap files and the oldest WAL file."""
     oldest_wal_gone(data_dir, rng)
     snaps_gone(data_dir, rng)
 
 
 def db_empty(data_dir: Path, rng: Random) -> None:
-    """The db file has no byte."""
+    """Truncate the db file to zero bytes."""
     os.truncate(_layout(data_dir).db, 0)
 
 
 def db_gone(data_dir: Path, rng: Random) -> None:
-    """The db file is missing."""
+    """Delete the db file."""
     os.remove(_layout(data_dir).db)
 
 
 def db_gone_and_snaps(data_dir: Path, rng: Random) -> None:
-    """The db file and every .snap file are missing: the log alone is left."""
+    """Delete the db file and all .snap files, leaving only the WAL."""
     db_gone(data_dir, rng)
     for path in _snaps(data_dir):
         os.remove(path)
 
 
 def _leaves(bolt: Bolt) -> list[Page]:
-    """The leaf pages of the key bucket that stand alone."""
+    """Return the leaf pages of the key bucket in key order. An inline bucket has none."""
     bucket = bolt.bucket(b"key")
     pages: list[Page] = []
-    todo = [bucket.root] if bucket is not None and bucket.inline is None else []
-    while todo:
-        page = bolt.page(todo.pop())
+    pending = [bucket.root] if bucket is not None and bucket.inline is None else []
+    while pending:
+        page = bolt.page(pending.pop())
         if page.flags == bbolt.LEAF:
             pages.append(page)
         else:
-            todo += [child for _, child in bbolt.branch_items(page)]
+            pending += [child for _, child in bbolt.branch_items(page)]
     return sorted(pages, key=lambda page: bytes(bbolt.leaf_items(page)[0].key) if page.elements else b"")
 
 
-def _on_a_leaf(data_dir: Path, rng: Random, where: Literal["any", "old", "last"] = "any") -> tuple[str, int, Page]:
-    """The db's path, the byte at which a leaf of the key bucket begins, and the leaf."""
+def _on_a_leaf(data_dir: Path, rng: Random, position: Literal["any", "old", "last"] = "any") -> tuple[str, int, Page]:
+    """Choose a leaf page of the key bucket. Return the db's path, the page's byte offset and the page."""
     path = _layout(data_dir).db
     with Bolt(path) as bolt:
         leaves = [page for page in _leaves(bolt) if page.elements]
         if len(leaves) < 2:
             raise Missed("the db has too few pages")
         page = (
-            leaves[-1] if where == "last" else rng.choice(leaves[: len(leaves) // 2] if where == "old" else leaves[:-1])
+            leaves[-1]
+            if position == "last"
+            else rng.choice(leaves[: len(leaves) // 2] if position == "old" else leaves[:-1])
         )
         return path, page.pgid * bolt.meta.page_size, page
 
 
 def leaf_zeroed(data_dir: Path, rng: Random) -> None:
-    """A page of records is all zeroes."""
+    """Zero a leaf page of the key bucket."""
     path, offset, page = _on_a_leaf(data_dir, rng)
     write_at(path, offset, bytes(len(page.data)))
 
 
 def last_leaf_zeroed(data_dir: Path, rng: Random) -> None:
-    """The page with the newest records is all zeroes."""
+    """Zero the leaf page that contains the newest records."""
     path, offset, page = _on_a_leaf(data_dir, rng, "last")
     write_at(path, offset, bytes(len(page.data)))
 
 
 def leaf_misplaced(data_dir: Path, rng: Random) -> None:
-    """A page says that it is another."""
+    """Write a wrong page ID into the header of a leaf page."""
     path, offset, page = _on_a_leaf(data_dir, rng)
     write_at(path, offset, (page.pgid + 1).to_bytes(8, "little"))
 
 
 def leaf_flags_wrong(data_dir: Path, rng: Random) -> None:
-    """A page is of a kind that does not exist."""
+    """Write an invalid page type into the header of a leaf page."""
     path, offset, _ = _on_a_leaf(data_dir, rng)
     write_at(path, offset + 8, b"\xfd\xff")
 
 
 def leaf_position_wrong(data_dir: Path, rng: Random) -> None:
-    """An item of a page lies outside it."""
+    """Make an element of a leaf page point outside the page."""
     path, offset, _ = _on_a_leaf(data_dir, rng)
     write_at(path, offset + bbolt.HEADER_SIZE + 4, b"\xf0\xff\xff\xff")
 
 
 def revision_flipped(data_dir: Path, rng: Random) -> None:
-    """The revision of a record is another, and out of order."""
+    """Change the revision of a db record so that it is out of order."""
     path, offset, page = _on_a_leaf(data_dir, rng)
     item = offset + bbolt.HEADER_SIZE + int.from_bytes(page.data[20:24], "little")
     write_at(path, item, b"\x7f")
 
 
 def record_broken(data_dir: Path, rng: Random) -> None:
-    """A record cannot be decoded."""
+    """Corrupt a db record so that it cannot be decoded."""
     path, offset, page = _on_a_leaf(data_dir, rng)
-    numbers = [int.from_bytes(page.data[16 + 4 * n : 20 + 4 * n], "little") for n in range(4)]
-    write_at(path, offset + bbolt.HEADER_SIZE + numbers[1] + numbers[2], b"\xff\xff\xff")
+    element_fields = [int.from_bytes(page.data[16 + 4 * n : 20 + 4 * n], "little") for n in range(4)]
+    write_at(path, offset + bbolt.HEADER_SIZE + element_fields[1] + element_fields[2], b"\xff\xff\xff")
 
 
 def value_flipped(data_dir: Path, rng: Random) -> None:
-    """A byte of an older value is another, one that every db holds: no etcd can see that, only a comparison can."""
+    """Change a byte in an old value that every member has. Only comparing the members can detect this."""
     path, offset, page = _on_a_leaf(data_dir, rng, "old")
     for item in bbolt.leaf_items(page):
-        spot = bytes(item.value).find(b'"data":"')
-        if spot > 0:
-            whole = bytes(page.data).find(bytes(item.value)) + spot + 9
-            write_at(path, offset + whole, b"X")
+        value_offset = bytes(item.value).find(b'"data":"')
+        if value_offset > 0:
+            page_offset = bytes(page.data).find(bytes(item.value)) + value_offset + 9
+            write_at(path, offset + page_offset, b"X")
             return
-    raise Missed("no value on this page")
+    raise Missed("the chosen page has no value to corrupt")
 
 
 def root_zeroed(data_dir: Path, rng: Random) -> None:
-    """The page that everything hangs from is all zeroes."""
+    """Zero the db's root page."""
     path = _layout(data_dir).db
     with Bolt(path) as bolt:
         offset, size = bolt.meta.root * bolt.meta.page_size, bolt.meta.page_size
@@ -330,7 +332,7 @@ def root_zeroed(data_dir: Path, rng: Random) -> None:
 
 
 def key_root_zeroed(data_dir: Path, rng: Random) -> None:
-    """The page that all records hang from is all zeroes."""
+    """Zero the root page of the key bucket."""
     path = _layout(data_dir).db
     with Bolt(path) as bolt:
         bucket = bolt.bucket(b"key")
@@ -341,7 +343,7 @@ def key_root_zeroed(data_dir: Path, rng: Random) -> None:
 
 
 def newest_meta_flipped(data_dir: Path, rng: Random) -> None:
-    """The newest meta page is wrong: etcd falls back on the one before."""
+    """Flip a bit in the newer meta page, which makes etcd fall back to the older one."""
     path = _layout(data_dir).db
     with Bolt(path) as bolt:
         offset = bolt.meta.txid % 2 * bolt.meta.page_size
@@ -349,7 +351,7 @@ def newest_meta_flipped(data_dir: Path, rng: Random) -> None:
 
 
 def both_metas_flipped(data_dir: Path, rng: Random) -> None:
-    """Both meta pages are wrong."""
+    """Flip a bit in each of the two meta pages."""
     path = _layout(data_dir).db
     with Bolt(path) as bolt:
         size = bolt.meta.page_size
@@ -358,7 +360,7 @@ def both_metas_flipped(data_dir: Path, rng: Random) -> None:
 
 
 def db_cut(data_dir: Path, rng: Random) -> None:
-    """The db file has lost its second half: of what is used of it, a file may be larger than that."""
+    """Truncate the db file to half of its used size."""
     path = _layout(data_dir).db
     with Bolt(path) as bolt:
         size = bolt.meta.size
@@ -366,7 +368,7 @@ def db_cut(data_dir: Path, rng: Random) -> None:
 
 
 def disk_gone(data_dir: Path, rng: Random) -> None:
-    """There is no data dir any more."""
+    """Delete the data dir."""
     shutil.rmtree(data_dir)
 
 

@@ -9,7 +9,7 @@ from requorum.hosts.system import commands
 
 SECONDS = 900.0
 SOURCES = ("sources.list.d/debian.sources", "sources.list", "sources.list.d/debian.list")
-"""The files below /etc/apt that may name the Debian archive."""
+"""The files under /etc/apt that may contain the URL of the Debian archive."""
 
 
 def archive_address(etc: Path = Path("/etc/apt")) -> str:
@@ -20,7 +20,7 @@ def archive_address(etc: Path = Path("/etc/apt")) -> str:
             addresses = [word for word in rest if "://" in word]
             if first.lower() in ("uris:", "deb") and addresses:
                 return addresses[0]
-    raise RequorumError(f"{etc} names no Debian archive")
+    raise RequorumError(f"no Debian archive is configured in {etc}")
 
 
 def unpack(work: Path, release: str, packages: Sequence[str], into: Path) -> None:
@@ -43,4 +43,4 @@ def unpack(work: Path, release: str, packages: Sequence[str], into: Path) -> Non
         for package in state.glob("*.deb"):
             commands.run(["dpkg", "-x", package, into], seconds=SECONDS)
     except commands.ProgramError as err:
-        raise RequorumError(f"cannot download {', '.join(packages)} of Debian {release}: {err}") from err
+        raise RequorumError(f"cannot download {', '.join(packages)} from Debian {release}: {err}") from err

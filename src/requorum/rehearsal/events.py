@@ -1,4 +1,4 @@
-"""What happens to a running cluster before it is killed: leaders change, one is cut off, a member is added."""
+"""Cause leader changes and membership changes in a running cluster before it is killed."""
 
 import signal
 import time
@@ -15,10 +15,10 @@ SECONDS = 30.0
 
 
 def leader(members: Sequence[Member]) -> int:
-    """Which of the members leads, by its number; raises TimeoutError when none does for long."""
+    """Wait for a leader and return its position in ``members``. Raises TimeoutError if none is elected in time."""
     deadline = time.monotonic() + SECONDS
     while time.monotonic() < deadline:
-        for number, member in enumerate(members):
+        for position, member in enumerate(members):
             gateway = Gateway(member.client_url, timeout=1)
             try:
                 status = gateway.call("/v3/maintenance/status", {})
@@ -27,38 +27,42 @@ def leader(members: Sequence[Member]) -> int:
             finally:
                 gateway.close()
             if status.get("leader") and status["leader"] == status["header"]["member_id"]:
-                return number
+                return position
         time.sleep(0.05)
-    raise TimeoutError("no member leads")
+    raise TimeoutError("timed out waiting for a leader")
 
 
 def restart_leader(members: Sequence[Member], running: "list[Popen[bytes]]", etcd_dir: Path) -> None:
-    """Kill the leader, wait for another, and start it again."""
-    leading = leader(members)
-    cluster.kill_at_once([running[leading]])
-    leader([member for member in members if member is not members[leading]])
-    (running[leading],) = cluster.start([members[leading]], etcd_dir)
+    """Kill the leader, wait for a new one to be elected, then restart the killed member."""
+    leader_position = leader(members)
+    cluster.kill_at_once([running[leader_position]])
+    leader([member for member in members if member is not members[leader_position]])
+    (running[leader_position],) = cluster.start([members[leader_position]], etcd_dir)
 
 
 def cut_leader_off(members: Sequence[Member], running: "list[Popen[bytes]]", seconds: float = 0.4) -> int:
-    """Stop all but the leader, let it append what it cannot commit, kill it, and let the others go on without it.
+    """Isolate and kill the leader, and return its position in ``members``.
 
-    Returns its number. Its log then ends in entries that the next leader has others for.
+    The followers are paused for ``seconds``, so the leader appends entries that it cannot commit. Its WAL then ends
+    with entries that conflict with those of the next leader.
     """
-    leading = leader(members)
-    others = [process for number, process in enumerate(running) if number != leading]
-    for process in others:
+    leader_position = leader(members)
+    followers = [process for position, process in enumerate(running) if position != leader_position]
+    for process in followers:
         process.send_signal(signal.SIGSTOP)
     time.sleep(seconds)
-    cluster.kill_at_once([running[leading]])
-    for process in others:
+    cluster.kill_at_once([running[leader_position]])
+    for process in followers:
         process.send_signal(signal.SIGCONT)
-    leader([member for number, member in enumerate(members) if number != leading])
-    return leading
+    leader([member for position, member in enumerate(members) if position != leader_position])
+    return leader_position
 
 
 def add_member(members: Sequence[Member], new: Member, *, learner: bool = False) -> None:
-    """Add a member to the configuration; it is not started. etcd refuses until all have been connected for 5 seconds."""
+    """Add a member to the cluster without starting it.
+
+    The request is retried, because etcd rejects it until all members have been connected for 5 seconds.
+    """
     deadline = time.monotonic() + SECONDS
     while True:
         gateway = Gateway(members[0].client_url, timeout=SECONDS)

@@ -1,7 +1,7 @@
-"""etcd's JSON gateway over one kept-alive connection: the client of the rehearsal's writers and of its auditor.
+"""A keep-alive client for etcd's JSON gateway, used by the rehearsal's load generator and audit.
 
-A request ends in one of two ways: an answer of etcd, or :class:`NoAnswer`. After the second nobody knows whether the
-write happened, and the auditor allows both.
+A request either returns etcd's response or raises :class:`RequestFailed`. A failed write may still have been applied,
+and the audit accepts both outcomes.
 """
 
 import base64
@@ -15,16 +15,16 @@ from urllib.parse import urlsplit
 
 
 class NoAnswer(Exception):
-    """The request was not answered with success: unknown outcome."""
+    """The request got no successful response, so its outcome is unknown."""
 
 
 class Compacted(NoAnswer):
-    """The requested revisions were compacted away."""
+    """The requested revisions have been compacted."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Stored:
-    """A key as a read returned it."""
+    """A key, its value and its metadata, as returned by etcd."""
 
     key: str
     value: str
@@ -35,7 +35,7 @@ class Stored:
 
 
 def b64(text: str) -> str:
-    """Text as the gateway wants it."""
+    """Encode text as base64, which the gateway requires for keys and values."""
     return base64.b64encode(text.encode()).decode()
 
 
@@ -44,7 +44,7 @@ def _unb64(text: str) -> str:
 
 
 def stored(kv: dict[str, Any]) -> Stored:
-    """A KeyValue of an answer."""
+    """Decode a key-value pair from a gateway response."""
     return Stored(
         key=_unb64(kv.get("key", "")),
         value=_unb64(kv.get("value", "")),
@@ -56,7 +56,7 @@ def stored(kv: dict[str, Any]) -> Stored:
 
 
 class Gateway:
-    """A connection to one member, over TLS with a ``context``; connects when first used and again after a failure."""
+    """A connection to one member that opens on first use and reopens after a failure. An SSL ``context`` enables TLS."""
 
     def __init__(self, client_url: str, timeout: float = 5.0, context: ssl.SSLContext | None = None) -> None:
         parts = urlsplit(client_url)
@@ -68,44 +68,44 @@ class Gateway:
             self._connection = http.client.HTTPConnection(parts.hostname or "", parts.port, timeout=timeout)
 
     def close(self) -> None:
-        """Drop the connection."""
+        """Close the connection."""
         self._connection.close()
 
     def call(self, path: str, body: dict[str, Any]) -> dict[str, Any]:
-        """POST and parse; raises NoAnswer for anything but a success."""
+        """POST ``body`` as JSON and return the parsed response. Raises RequestFailed unless the request succeeds."""
         try:
             self._connection.request("POST", path, json.dumps(body), {"Content-Type": "application/json"})
             response = self._connection.getresponse()
             raw = response.read()
-            answer = json.loads(raw)
+            parsed = json.loads(raw)
         except (OSError, http.client.HTTPException, ValueError) as err:
             self._connection.close()
             raise NoAnswer(str(err) or type(err).__name__) from err
-        if response.status != 200 or not isinstance(answer, dict):
+        if response.status != 200 or not isinstance(parsed, dict):
             raise NoAnswer(raw.decode(errors="replace")[:200])
-        return answer
+        return parsed
 
-    def read_all(self, prefix: str = "/", page: int = 1000) -> Iterator[Stored]:
-        """Every key from ``prefix`` to the end of the key space, by serializable reads of this member alone."""
+    def read_all(self, prefix: str = "/", page_size: int = 1000) -> Iterator[Stored]:
+        """Yield every key from ``prefix`` to the end of the key space, using serializable reads of this member."""
         start = b64(prefix)
         while True:
-            body = {"key": start, "range_end": b64("\0"), "limit": page, "serializable": True}
-            answer = self.call("/v3/kv/range", body)
-            found = [stored(kv) for kv in answer.get("kvs", [])]
-            yield from found
-            if not answer.get("more") or not found:
+            body = {"key": start, "range_end": b64("\0"), "limit": page_size, "serializable": True}
+            response = self.call("/v3/kv/range", body)
+            records = [stored(kv) for kv in response.get("kvs", [])]
+            yield from records
+            if not response.get("more") or not records:
                 return
-            start = b64(found[-1].key + "\0")
+            start = b64(records[-1].key + "\0")
 
     def revision(self) -> int:
-        """The member's own revision, by a serializable read."""
-        answer = self.call("/v3/kv/range", {"key": b64("/"), "serializable": True})
-        return int(answer["header"]["revision"])
+        """Return the member's local revision, using a serializable read."""
+        response = self.call("/v3/kv/range", {"key": b64("/"), "serializable": True})
+        return int(response["header"]["revision"])
 
     def history(self, first: int, last: int) -> Iterator[tuple[bool, Stored]]:
-        """Every (is delete, record) of the revisions ``first`` to ``last``, read from this member's own store.
+        """Yield (is_delete, record) for each event from revision ``first`` to ``last`` in this member's store.
 
-        Raises Compacted when the history was compacted, and NoAnswer when it breaks off.
+        Raises Compacted if those revisions were compacted, and RequestFailed if the watch fails.
         """
         body = {"create_request": {"key": b64("\0"), "range_end": b64("\0"), "start_revision": str(first)}}
         try:
@@ -117,13 +117,13 @@ class Gateway:
                     raise Compacted("the history was compacted")
                 if result.get("canceled"):
                     raise NoAnswer(str(result.get("cancel_reason") or "the watch was refused"))
-                at = 0
+                revision = 0
                 for event in result.get("events", []):
                     record = stored(event["kv"])
-                    at = record.mod_revision
-                    if at <= last:
+                    revision = record.mod_revision
+                    if revision <= last:
                         yield event.get("type") == "DELETE", record
-                if at >= last:
+                if revision >= last:
                     return
         except (OSError, http.client.HTTPException, ValueError) as err:
             raise NoAnswer(str(err) or type(err).__name__) from err

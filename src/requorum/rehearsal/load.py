@@ -1,7 +1,7 @@
-"""Writers that behave like API servers, and a record of what each was told.
+"""Generate a write load like that of Kubernetes API servers, and record the outcome of every request.
 
-Every writer owns its keys, so it knows what a guard must say; what it was told is written down as an
-:class:`Operation`, acknowledged (with etcd's revision) or not. Nothing here looks at a disk.
+Each writer has its own keys, so it can predict the result of its transaction conditions. Every request becomes an
+:class:`Operation`, whether or not it was acknowledged. This module never reads etcd's files.
 """
 
 import random
@@ -18,15 +18,16 @@ PUT, DELETE, REJECTED = "put", "delete", "rejected"
 
 
 KEYS = "/load/"
-"""What every key of a load begins with: an API server may write to the same etcd, below another."""
+"""The prefix of all generated keys. It separates them from the keys of a real API server on the same etcd."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Operation:
-    """One request of one writer.
+    """One request from one writer.
 
-    ``kind`` is what it would do to ``key`` (``rejected``: its guard was meant to fail, so it changes nothing);
-    ``revision`` is etcd's answer, 0 when no answer came: then it may have happened or not. ``seconds`` is how long it took.
+    - ``kind``: ``put``, ``delete``, or ``rejected`` for a transaction whose condition is meant to fail.
+    - ``revision``: the revision in etcd's response, or 0 if there was no response and the outcome is unknown.
+    - ``seconds``: the duration of the request.
     """
 
     writer: int
@@ -39,13 +40,16 @@ class Operation:
 
     @property
     def acknowledged(self) -> bool:
-        """Whether the client was told that it happened."""
+        """Whether etcd confirmed to the client that the write was applied."""
         return self.revision > 0 and self.kind != REJECTED
 
 
 @dataclass(slots=True)
 class _Owned:
-    """What a writer knows of one of its keys; ``mod`` 0 means absent."""
+    """A writer's view of one of its keys.
+
+    ``mod_revision`` is 0 if the key does not exist. ``confirmed`` is False if the last write got no response.
+    """
 
     key: str
     mod: int = 0
@@ -59,17 +63,17 @@ def _put_op(key: str, value: str, lease: int = 0) -> dict[str, Any]:
     return {"request_put": put}
 
 
-def _guard(key: str, mod: int) -> dict[str, Any]:
-    return {"key": b64(key), "target": "MOD", "result": "EQUAL", "mod_revision": str(mod)}
+def _guard(key: str, mod_revision: int) -> dict[str, Any]:
+    return {"key": b64(key), "target": "MOD", "result": "EQUAL", "mod_revision": str(mod_revision)}
 
 
 @dataclass(slots=True)
 class Load:
-    """Writers on threads. ``start`` them, wait for ``acknowledged`` to grow, kill the cluster, ``stop`` them.
+    """A load generator with one thread per writer.
 
-    ``prefix`` tells the keys of one load from those of another; after ``patience`` requests in a row without an answer
-    a writer gives up. ``pause`` is how long each writer waits after an answer, in seconds: without one it writes as fast as
-    it can.
+    - ``prefix``: distinguishes this load's keys from those of other loads.
+    - ``max_failures``: the number of failed requests after which a writer gives up.
+    - ``pause``: the seconds that a writer waits after each response, or 0 to write at full speed.
     """
 
     endpoints: Sequence[str]
@@ -87,7 +91,7 @@ class Load:
     in_flight: list[int] = field(default_factory=list)
 
     def start(self) -> None:
-        """Begin writing."""
+        """Start the writer threads."""
         self._acknowledged = [0] * self.writers
         self.in_flight = [0] * self.writers
         for number in range(self.writers):
@@ -97,11 +101,11 @@ class Load:
 
     @property
     def acknowledged(self) -> int:
-        """How many writes were acknowledged so far."""
+        """The number of writes acknowledged so far."""
         return sum(self._acknowledged)
 
     def wait_for(self, count: int, seconds: float, tell: Callable[[str], object] = str) -> None:
-        """Wait until ``count`` writes are acknowledged, and tell how many are; raises TimeoutError."""
+        """Wait until ``count`` writes are acknowledged, reporting progress. Raises TimeoutError after ``seconds``."""
         deadline = time.monotonic() + seconds
         while self.acknowledged < count:
             tell(f"{self.writers} writers: {self.acknowledged} of {count} writes acknowledged")
@@ -110,9 +114,9 @@ class Load:
             time.sleep(0.01)
 
     def wait_for_each(self, seconds: float, tell: Callable[[str], object] = str) -> None:
-        """Wait until every writer that has not given up has another write acknowledged; raises TimeoutError.
+        """Wait until each active writer gets one more acknowledgment. Raises TimeoutError after ``seconds``.
 
-        After a change of leader etcd lets requests that were on their way to the old one hang for 7 seconds.
+        After a leader change, requests that were forwarded to the old leader hang for 7 seconds.
         """
         deadline, before = time.monotonic() + seconds, list(self._acknowledged)
         while waiting := [
@@ -120,13 +124,13 @@ class Load:
             for number, thread in enumerate(self._threads)
             if thread.is_alive() and self._acknowledged[number] == before[number]
         ]:
-            tell(f"{len(waiting)} of {self.writers} writers wait for an answer")
+            tell(f"{len(waiting)} of {self.writers} writers are waiting for a response")
             if time.monotonic() > deadline:
-                raise TimeoutError(f"{len(waiting)} writers had no answer in {seconds:.0f} s")
+                raise TimeoutError(f"{len(waiting)} writers got no response in {seconds:.0f} s")
             time.sleep(0.01)
 
     def stop(self) -> None:
-        """End the writers: each finishes or loses its request, then stops."""
+        """Stop the writers, waiting for each one's current request to finish or fail."""
         self._stop.set()
         for thread in self._threads:
             thread.join(30)
@@ -137,9 +141,9 @@ class Load:
         writer = _Writer(number, rng, gateway, self.value_bytes, self.prefix, self.patience)
         while not self._stop.is_set():
             self.in_flight[number] = 1
-            began = time.monotonic()
+            started = time.monotonic()
             operation = writer.step()
-            operation = replace(operation, seconds=round(time.monotonic() - began, 3))
+            operation = replace(operation, seconds=round(time.monotonic() - started, 3))
             if operation.revision == 0:
                 self.operations.append(operation)
                 gateway.close()
@@ -157,7 +161,7 @@ class Load:
 
 
 class _Writer:
-    """One API server: creates, guarded updates, guarded and plain deletes, plain puts, keys with leases."""
+    """A simulated API server that sends conditional and unconditional puts and deletes, some with leases."""
 
     def __init__(
         self, number: int, rng: random.Random, gateway: Gateway, value_bytes: int, prefix: str, patience: int
@@ -171,7 +175,7 @@ class _Writer:
         self.keys = [_Owned(f"{KEYS}{kinds[n % 5]}/{prefix}ns-{number}/object-{n}") for n in range(40)]
 
     def alive(self) -> bool:
-        """A writer gives up after some requests without an answer: its cluster is gone."""
+        """Count a failed request and return whether the writer should continue."""
         self.failures += 1
         return self.failures < self.patience
 
@@ -188,23 +192,23 @@ class _Writer:
             return self.unanswered
 
     def _step(self, owned: _Owned) -> Operation:
-        key, dice = owned.key, self.rng.random()
+        key, roll = owned.key, self.rng.random()
         leased = "leases" in key or "events" in key
         if leased and not self.lease:
             self.unanswered = self._operation(REJECTED, "", "", 0)
             granted = self.gateway.call("/v3/lease/grant", {"TTL": "3600"})
             self.lease = int(granted["ID"])
         lease = self.lease if leased else 0
-        sure = owned.sure  # else its last write was not answered: a guard on it may hold or fail
-        if sure and owned.mod and dice < 0.08:
+        confirmed = owned.sure  # after a write without a response, a condition's result is unpredictable
+        if confirmed and owned.mod and roll < 0.08:
             return self._stale(owned)
-        if sure and owned.mod and dice < 0.22:
-            return self._delete(owned, guarded=dice < 0.16)
+        if confirmed and owned.mod and roll < 0.22:
+            return self._delete(owned, guarded=roll < 0.16)
         value = self.value()
         self.unanswered = self._operation(PUT, key, value, lease)
-        if leased or not sure or dice > 0.75:
+        if leased or not confirmed or roll > 0.75:
             owned.sure = False
-            answer = self.gateway.call("/v3/kv/put", _put_op(key, value, lease)["request_put"])
+            response = self.gateway.call("/v3/kv/put", _put_op(key, value, lease)["request_put"])
         else:
             owned.sure = False
             body = {
@@ -212,10 +216,10 @@ class _Writer:
                 "success": [_put_op(key, value, lease)],
                 "failure": [{"request_range": {"key": b64(key)}}],
             }
-            answer = self.gateway.call("/v3/kv/txn", body)
-            if not answer.get("succeeded"):
-                raise AssertionError(f"a guard on {key} failed although its writer alone owns it")
-        return self._told(owned, PUT, value, lease, answer)
+            response = self.gateway.call("/v3/kv/txn", body)
+            if not response.get("succeeded"):
+                raise AssertionError(f"a transaction condition on {key} failed, although only one writer uses that key")
+        return self._told(owned, PUT, value, lease, response)
 
     def _delete(self, owned: _Owned, guarded: bool) -> Operation:
         key = owned.key
@@ -227,24 +231,24 @@ class _Writer:
                 "success": [{"request_delete_range": {"key": b64(key)}}],
                 "failure": [{"request_range": {"key": b64(key)}}],
             }
-            answer = self.gateway.call("/v3/kv/txn", body)
+            response = self.gateway.call("/v3/kv/txn", body)
         else:
-            answer = self.gateway.call("/v3/kv/deleterange", {"key": b64(key)})
-        return self._told(owned, DELETE, "", 0, answer)
+            response = self.gateway.call("/v3/kv/deleterange", {"key": b64(key)})
+        return self._told(owned, DELETE, "", 0, response)
 
     def _stale(self, owned: _Owned) -> Operation:
-        """An update whose guard names an old revision: it must change nothing."""
+        """Send an update that is conditional on an outdated revision, and so must change nothing."""
         self.unanswered = self._operation(REJECTED, owned.key, "", 0)
         body = {
             "compare": [_guard(owned.key, owned.mod - 1)],
             "success": [_put_op(owned.key, "must never be stored")],
             "failure": [{"request_range": {"key": b64(owned.key)}}],
         }
-        answer = self.gateway.call("/v3/kv/txn", body)
-        return self._operation(REJECTED, owned.key, "", 0, int(answer["header"]["revision"]))
+        response = self.gateway.call("/v3/kv/txn", body)
+        return self._operation(REJECTED, owned.key, "", 0, int(response["header"]["revision"]))
 
-    def _told(self, owned: _Owned, kind: str, value: str, lease: int, answer: dict[str, Any]) -> Operation:
-        revision = int(answer["header"]["revision"])
+    def _told(self, owned: _Owned, kind: str, value: str, lease: int, response: dict[str, Any]) -> Operation:
+        revision = int(response["header"]["revision"])
         owned.mod, owned.sure = (0 if kind == DELETE else revision), True
         return self._operation(kind, owned.key, value, lease, revision)
 

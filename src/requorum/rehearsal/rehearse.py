@@ -1,4 +1,4 @@
-"""One rehearsal of one scenario: load, kill, wreck, recover with requorum, audit."""
+"""Run one scenario: load a cluster, kill it, damage its disks, recover it with requorum and audit the result."""
 
 import re
 import shutil
@@ -25,9 +25,9 @@ WRITERS = 12
 WRITES = 2000
 LOAD_SECONDS = 180.0
 PATIENCE = 100
-"""Requests in a row without an answer that a writer bears where a leader is to change."""
+"""The number of failed requests after which a writer gives up, in scenarios that change the leader."""
 ATTEMPTS = 3
-"""A load whose damage would be vacuous is made again, so often at most; a result never is."""
+"""The maximum number of attempts to set up a scenario. Only an inconclusive setup is retried, never a failed recovery."""
 
 DONE, WITH_WARNINGS = 0, 3
 _NOT_STARTED = re.compile(r"not started as is: ([^\"]*)")
@@ -35,7 +35,10 @@ _NOT_STARTED = re.compile(r"not started as is: ([^\"]*)")
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Result:
-    """One line of the rehearsal's report. ``predicted_lost_max`` is None, with a reason, where no disk was left."""
+    """One scenario's entry in the rehearsal report.
+
+    If requorum could not predict the loss, ``predicted_lost_max`` is None and ``predicted_why`` gives the reason.
+    """
 
     name: str
     verdict: str
@@ -55,7 +58,7 @@ class Result:
 
 @contextmanager
 def stage_root(keep: bool) -> Iterator[Path]:
-    """A folder whose every process is ended with it."""
+    """Yield a temporary directory. On exit, kill the processes that use it, and delete it unless ``keep`` is set."""
     root = Path(tempfile.mkdtemp(prefix="requorum-rehearsal-"))
     try:
         yield root
@@ -66,19 +69,21 @@ def stage_root(keep: bool) -> Iterator[Path]:
 
 
 def rehearse(scenario: Scenario, *, members: int, seed: int, etcd_dir: Path, keep: bool, show: Show) -> Result:
-    """Play one scenario; raises nothing that is its own fault: what went wrong is in the result."""
-    why = ""
+    """Run one scenario and return its result. A failed scenario is reported in the result instead of raising."""
+    reason = ""
     for attempt in range(ATTEMPTS):
         with stage_root(keep) as root:
             try:
-                stage = _set_up(root, scenario, members, seed + attempt, etcd_dir, show)
-                return _play(stage, scenario, seed + attempt)
+                context = _set_up(root, scenario, members, seed + attempt, etcd_dir, show)
+                return _play(context, scenario, seed + attempt)
             except Vacuous as err:
-                why = f"vacuous: {err}"
-                show(why, True)
+                reason = f"inconclusive: {err}"
+                show(reason, True)
             except (WrongEnd, NoAnswer, TimeoutError, OSError, subprocess.SubprocessError) as err:
-                return _failed(scenario, members, seed + attempt, str(err) + (f" (kept in {root})" if keep else ""))
-    return _failed(scenario, members, seed, why)
+                return _failed(
+                    scenario, members, seed + attempt, str(err) + (f" (files kept in {root})" if keep else "")
+                )
+    return _failed(scenario, members, seed, reason)
 
 
 def _failed(scenario: Scenario, members: int, seed: int, why: str) -> Result:
@@ -101,7 +106,7 @@ def _failed(scenario: Scenario, members: int, seed: int, why: str) -> Result:
 
 
 def _set_up(root: Path, scenario: Scenario, count: int, seed: int, etcd_dir: Path, show: Show) -> Stage:
-    """Start a cluster, load it, kill it under load, wreck it."""
+    """Start a cluster, kill it under load, and damage its disks as the scenario requires."""
     rng = Random(seed)  # noqa: S311 - reproducible damage, not a secret
     show(f"starting {count} etcd member{'s' if count > 1 else ''}", False)
     members = cluster.lay_out(root, count + scenario.later, etcd_dir, "rehearsal", later=scenario.later)
@@ -109,7 +114,7 @@ def _set_up(root: Path, scenario: Scenario, count: int, seed: int, etcd_dir: Pat
     load = Load(
         [member.client_url for member in members[:count]], WRITERS, seed, patience=PATIENCE if scenario.event else 3
     )
-    stage = Stage(
+    context = Stage(
         root=root,
         etcd_dir=etcd_dir,
         members=members,
@@ -121,39 +126,41 @@ def _set_up(root: Path, scenario: Scenario, count: int, seed: int, etcd_dir: Pat
     )
     load.start()
     if scenario.snapshot:
-        load.wait_for(WRITES // 2, LOAD_SECONDS, stage.tell_live)
-        stage.snapshot = _save_snapshot(stage)
+        load.wait_for(WRITES // 2, LOAD_SECONDS, context.tell_live)
+        context.snapshot = _save_snapshot(context)
     if scenario.event:
-        load.wait_for(WRITES // 2, LOAD_SECONDS, stage.tell_live)
-        scenario.event(stage)
-        load.wait_for_each(LOAD_SECONDS, stage.tell_live)
-    load.wait_for(WRITES + rng.randrange(200), LOAD_SECONDS, stage.tell_live)
+        load.wait_for(WRITES // 2, LOAD_SECONDS, context.tell_live)
+        scenario.event(context)
+        load.wait_for_each(LOAD_SECONDS, context.tell_live)
+    load.wait_for(WRITES + rng.randrange(200), LOAD_SECONDS, context.tell_live)
     if scenario.last:
-        scenario.last(stage)
-        load.wait_for(load.acknowledged + 100, LOAD_SECONDS, stage.tell_live)
+        scenario.last(context)
+        load.wait_for(load.acknowledged + 100, LOAD_SECONDS, context.tell_live)
     in_flight = sum(load.in_flight)
     cluster.kill_at_once(running)
     load.stop()
-    stage.tell(f"killed under load: {load.acknowledged} writes acknowledged, {in_flight} requests in flight")
+    context.tell(
+        f"killed the cluster under load: {load.acknowledged} writes acknowledged, {in_flight} requests in flight"
+    )
     if not in_flight:
         raise Vacuous("no request was in flight when the members were killed")
-    there = [member for member in members if member.data_dir.exists()]
-    lags = [disk for member in there if (disk := wreck.look(member)).last_index > disk.consistent_index]
-    if not lags:
-        raise Vacuous("no db lags its log")
+    with_data = [member for member in members if member.data_dir.exists()]
+    lagging = [disk for member in with_data if (disk := wreck.look(member)).last_index > disk.consistent_index]
+    if not lagging:
+        raise Vacuous("no member had unapplied WAL entries when it was killed")
     try:
         scenario.wreck(members, rng)
     except damage.Missed as err:
         raise Vacuous(str(err)) from err
-    stage.after_wreck = {member.name: wreck.fingerprint(member.data_dir) for member in members}
-    stage.tell(f"wrecked: {scenario.about}")
-    return stage
+    context.after_wreck = {member.name: wreck.fingerprint(member.data_dir) for member in members}
+    context.tell(f"scenario prepared: {scenario.about}")
+    return context
 
 
-def _save_snapshot(stage: Stage) -> Path:
-    target = stage.root / "backup.db"
+def _save_snapshot(context: Stage) -> Path:
+    target = context.root / "backup.db"
     subprocess.run(
-        [stage.etcd_dir / "etcdctl", f"--endpoints={stage.members[0].client_url}", "snapshot", "save", target],
+        [context.etcd_dir / "etcdctl", f"--endpoints={context.members[0].client_url}", "snapshot", "save", target],
         check=True,
         capture_output=True,
         timeout=60,
@@ -162,97 +169,103 @@ def _save_snapshot(stage: Stage) -> Path:
     return target
 
 
-def _play(stage: Stage, scenario: Scenario, seed: int) -> Result:
-    began = time.monotonic()
-    answer = _recover(stage, scenario)
-    down = time.monotonic() - began
-    stage.tell("recovered; auditing every acknowledged write on every member")
-    started = {row["member"] for row in answer["proof"]["rows"]}
+def _play(context: Stage, scenario: Scenario, seed: int) -> Result:
+    start_time = time.monotonic()
+    report = _recover(context, scenario)
+    downtime = time.monotonic() - start_time
+    context.tell("recovered; auditing every acknowledged write on every member")
+    started = {row["member"] for row in report["proof"]["rows"]}
     audited = audit(
-        stage.load.operations, {member.name: member.client_url for member in stage.members if member.name in started}
+        context.load.operations,
+        {member.name: member.client_url for member in context.members if member.name in started},
     )
-    problems = [*audited.wrong, *_unchanged(stage, answer), *_as_expected(stage, scenario, answer, audited)]
-    predicted = answer["predicted_lost_max"]
+    problems = [*audited.wrong, *_unchanged(context, report), *_as_expected(context, scenario, report, audited)]
+    predicted = report["predicted_lost_max"]
     return Result(
         name=scenario.name,
-        verdict=answer["verdict"],
-        source=answer["source"] or "own disks",
+        verdict=report["verdict"],
+        source=report["source"] or "own disks",
         acknowledged=audited.acknowledged,
         lost=len(audited.lost),
         predicted_lost_max=predicted,
-        predicted_why=f"no {'log' if scenario.blind else 'disk'} was left to count from" if predicted is None else "",
-        down_seconds=round(down, 1),
+        predicted_why=f"no {'WAL' if scenario.blind else 'disk'} survived, so the loss cannot be counted"
+        if predicted is None
+        else "",
+        down_seconds=round(downtime, 1),
         passed=not problems,
         why="; ".join(problems),
-        members=len(stage.members),
+        members=len(context.members),
         seed=seed,
         surfaced=audited.surfaced,
-        left_behind=tuple(member.name for member in stage.members if member.name not in started),
+        left_behind=tuple(member.name for member in context.members if member.name not in started),
     )
 
 
-def _recover(stage: Stage, scenario: Scenario) -> dict[str, Any]:
-    """Drive requorum through the scenario's course; returns its last report."""
-    given = ["-i", str(stage.driver.inventory)]
-    if stage.snapshot:
-        given += ["--snapshot", str(stage.snapshot)]
-    name = stage.driver.json("plan", *given)["cluster"]
-    word = ["--yes", "--confirm", name]
+def _recover(context: Stage, scenario: Scenario) -> dict[str, Any]:
+    """Recover the cluster, killing or rolling back the run if the scenario requires it. Return the final report."""
+    options = ["-i", str(context.driver.inventory)]
+    if context.snapshot:
+        options += ["--snapshot", str(context.snapshot)]
+    name = context.driver.json("plan", *options)["cluster"]
+    confirmation = ["--yes", "--confirm", name]
     codes = (DONE, WITH_WARNINGS)
     if scenario.course == "killed":
-        step = stage.rng.choice(["restore-beside", "set-aside", "move-in", "configure", "start"])
-        run = stage.driver.killed_at(step, "recover", *given, *word)
-        stage.tell(f"requorum was killed in '{step}'; resuming run {run}")
-        return stage.driver.json("resume", run, *word, codes=codes)
-    stage.tell("recovering")
-    answer = stage.driver.json("recover", *given, *word, codes=codes)
+        step = context.rng.choice(["restore-beside", "set-aside", "move-in", "configure", "start"])
+        run = context.driver.killed_at(step, "recover", *options, *confirmation)
+        context.tell(f"killed requorum during step '{step}'; resuming run {run}")
+        return context.driver.json("resume", run, *confirmation, codes=codes)
+    context.tell("recovering")
+    report = context.driver.json("recover", *options, *confirmation, codes=codes)
     if scenario.course == "rolled back":
-        stage.tell(f"rolling run {answer['run']} back")
-        stage.driver.json("rollback", answer["run"], *word)
+        context.tell(f"rolling back run {report['run']}")
+        context.driver.json("rollback", report["run"], *confirmation)
         changed = [
             member.name
-            for member in stage.members
-            if wreck.fingerprint(member.data_dir) != stage.after_wreck[member.name]
+            for member in context.members
+            if wreck.fingerprint(member.data_dir) != context.after_wreck[member.name]
         ]
         if changed:
-            raise WrongEnd(f"after the rollback the data of {', '.join(changed)} is not what it was")
-        stage.tell("everything is as it was; recovering again")
-        answer = stage.driver.json("recover", *given, *word, codes=codes)
-    return answer
+            raise WrongEnd(f"the rollback did not restore the original data of {', '.join(changed)}")
+        context.tell("the rollback restored the original data; recovering again")
+        report = context.driver.json("recover", *options, *confirmation, codes=codes)
+    return report
 
 
-def _unchanged(stage: Stage, answer: dict[str, Any]) -> list[str]:
-    """Whether what was set aside is, to the byte, what lay there after the wrecking."""
+def _unchanged(context: Stage, report: dict[str, Any]) -> list[str]:
+    """Return a problem for each member whose original, damaged files were not preserved byte for byte."""
     problems = []
-    for member in stage.members:
-        work = member.data_dir.with_name("data.requorum") / answer["run"]
+    for member in context.members:
+        work = member.data_dir.with_name("data.requorum") / report["run"]
         kept = next((work / name for name in ("old", "copy") if (work / name).exists()), None)
-        if kept is None and not stage.after_wreck[member.name]:
+        if kept is None and not context.after_wreck[member.name]:
             continue
-        where = kept or member.data_dir
-        if wreck.fingerprint(where) != stage.after_wreck[member.name]:
-            problems.append(f"what was set aside of {member.name} has changed")
+        directory = kept or member.data_dir
+        if wreck.fingerprint(directory) != context.after_wreck[member.name]:
+            problems.append(f"the set-aside data of {member.name} was modified")
     return problems
 
 
-def _as_expected(stage: Stage, scenario: Scenario, answer: dict[str, Any], audited: Audit) -> list[str]:
+def _as_expected(context: Stage, scenario: Scenario, report: dict[str, Any], audited: Audit) -> list[str]:
     problems = []
-    predicted = answer["predicted_lost_max"]
+    predicted = report["predicted_lost_max"]
     if predicted is None and not (scenario.snapshot or scenario.blind):
-        problems.append("the loss was not predicted although disks were left")
-    if scenario.blind and not any(reason["code"] == "loss-unproven" for reason in answer.get("warning_reasons", ())):
-        problems.append("it was not said that the loss is not proven")
+        problems.append("requorum did not predict the loss, although disks survived")
+    if scenario.blind and not any(reason["code"] == "loss-unproven" for reason in report.get("warning_reasons", ())):
+        problems.append("requorum did not warn that the loss is unproven")
     if predicted is not None and len(audited.lost) > predicted and not scenario.blind:
-        problems.append(f"{len(audited.lost)} acknowledged writes are lost, {predicted} at most were predicted")
+        problems.append(
+            f"{len(audited.lost)} acknowledged writes were lost, but requorum predicted at most {predicted}"
+        )
     if scenario.nothing_lost and audited.lost:
         first = audited.lost[0]
         problems.append(
-            f"{len(audited.lost)} acknowledged writes are lost, the first: {first.kind} {first.key} at {first.revision}"
+            f"{len(audited.lost)} acknowledged writes were lost, starting with {first.kind} {first.key} at "
+            f"revision {first.revision}"
         )
-    if answer["verdict"] != scenario.verdict:
-        version = binaries.version_of([stage.etcd_dir / "etcd", "--version"])
-        # Such a db must not be started, so a rebuild is right even after a plain power cut.
-        if not (answer["verdict"] == "rebuild" and versions.may_save_index_early(version)):
-            why = next(iter(_NOT_STARTED.findall((stage.root / "requorum.log").read_text())), "")
-            problems.append(f"the verdict was {answer['verdict']!r}, expected {scenario.verdict!r} ({why})")
+    if report["verdict"] != scenario.verdict:
+        version = binaries.version_of([context.etcd_dir / "etcd", "--version"])
+        # Some etcd versions save the consistent index too early, so even a plain power cut can require a rebuild.
+        if not (report["verdict"] == "rebuild" and versions.may_save_index_early(version)):
+            reason = next(iter(_NOT_STARTED.findall((context.root / "requorum.log").read_text())), "")
+            problems.append(f"the verdict was {report['verdict']!r}, expected {scenario.verdict!r} ({reason})")
     return problems

@@ -1,4 +1,4 @@
-"""The scenarios: what is wrecked, what is expected, and how requorum is driven through it."""
+"""The rehearsal scenarios, each with its damage, its recovery procedure and its expected result."""
 
 from collections.abc import Callable
 from dataclasses import dataclass
@@ -10,19 +10,21 @@ from requorum.rehearsal.context import Stage
 
 
 class Vacuous(Exception):
-    """The damage did not hit what it was meant to hit: the scenario proves nothing."""
+    """The setup did not produce the intended damage, so running the scenario would test nothing."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Scenario:
-    """One way to lose a cluster.
+    """A disaster to rehearse.
 
-    ``wreck`` damages the disks of the killed members, or raises :class:`Vacuous`. ``verdict`` is what requorum must
-    say, ``nothing_lost`` whether every acknowledged write must survive. ``course`` is how requorum is driven: straight
-    through, killed midway and resumed, or rolled back in between. ``snapshot``: one is taken halfway through the load.
-    ``event`` happens halfway through, too; ``later`` members are configured, but not part of the cluster at first.
-    ``last`` happens just before all are killed. ``blind``: no log is left to count from, so more may be lost than what
-    the disks show; that must be said.
+    - ``inflict``: damages the disks of the killed members, or raises :class:`Inconclusive`.
+    - ``verdict``: the verdict that requorum must reach.
+    - ``nothing_lost``: whether every acknowledged write must survive.
+    - ``mode``: whether the recovery runs ``straight`` through, is ``killed`` and resumed, or is ``rolled back`` once.
+    - ``snapshot``: whether to take a snapshot halfway through the load.
+    - ``midway``, ``before_kill``: actions to run halfway through the load and just before the members are killed.
+    - ``joining_later``: the number of extra members that are configured but not initially in the cluster.
+    - ``loss_unprovable``: whether no WAL survives, so that requorum must warn that the loss is unproven.
     """
 
     name: str
@@ -40,7 +42,7 @@ class Scenario:
 
 
 def _nothing(members: list[Member], rng: Random) -> None:
-    """The power cut itself is all that happened."""
+    """Leave the disks undamaged."""
 
 
 def _flip_below(members: list[Member], rng: Random) -> None:
@@ -48,24 +50,24 @@ def _flip_below(members: list[Member], rng: Random) -> None:
         disk = wreck.look(member)
         index = rng.randrange(disk.consistent_index // 2, disk.consistent_index - 10)
         if not wreck.flip_entry(member, index, rng):
-            raise Vacuous(f"{member.name}: entry {index} was not hit")
+            raise Vacuous(f"{member.name}: could not corrupt entry {index}")
 
 
 def _flip_above(members: list[Member], rng: Random) -> None:
     for member in members:
         disk = wreck.look(member)
         if disk.last_index < disk.consistent_index + 2:
-            raise Vacuous(f"{member.name}: its log holds nothing above its db")
+            raise Vacuous(f"{member.name}: the WAL has too few unapplied entries")
         index = rng.randrange(disk.consistent_index + 1, disk.last_index)
         if not wreck.flip_entry(member, index, rng):
-            raise Vacuous(f"{member.name}: entry {index} was not hit")
+            raise Vacuous(f"{member.name}: could not corrupt entry {index}")
 
 
 def _one_left(members: list[Member], rng: Random) -> None:
     disks = {member.name: wreck.look(member) for member in members}
-    kept = max(members, key=lambda member: (disks[member.name].last_term, disks[member.name].last_index))
+    survivor = max(members, key=lambda member: (disks[member.name].last_term, disks[member.name].last_index))
     for member in members:
-        if member is not kept:
+        if member is not survivor:
             wreck.lose_disk(member)
 
 
@@ -75,12 +77,12 @@ def _all_lost(members: list[Member], rng: Random) -> None:
 
 
 def _each_differently(members: list[Member], rng: Random) -> None:
-    """The highest log stays whole, but its db does not; the others' dbs stay, but their logs do not."""
+    """Damage the db of the member with the most up-to-date WAL, and the WALs of all other members."""
     disks = {member.name: wreck.look(member) for member in members}
-    one, second, *rest = sorted(
+    first, second, *rest = sorted(
         members, key=lambda member: (disks[member.name].last_term, disks[member.name].last_index), reverse=True
     )
-    damage.leaf_zeroed(one.data_dir, rng)
+    damage.leaf_zeroed(first.data_dir, rng)
     damage.tail_flipped(second.data_dir, rng)
     for member in rest:
         damage.last_wal_cut_in_a_record(member.data_dir, rng)
@@ -92,41 +94,41 @@ def _wals_gone(members: list[Member], rng: Random) -> None:
 
 
 def _diverge_one(members: list[Member], rng: Random) -> None:
-    """A member that does not hold the highest log alone: the others can start without it."""
+    """Change a value on the member with the least up-to-date WAL, so that the others can start without it."""
     disks = {member.name: wreck.look(member) for member in members}
     lowest = min(members, key=lambda member: (disks[member.name].last_term, disks[member.name].last_index))
     damage.value_flipped(lowest.data_dir, rng)
 
 
 def _tails_flipped(members: list[Member], rng: Random) -> None:
-    """Every log that is there loses one entry that no db holds, each another one."""
-    hit: set[int] = set()
+    """Corrupt a different unapplied entry in each member's WAL."""
+    corrupted: set[int] = set()
     for member in members:
         if member.data_dir.exists():
-            hit.add(damage.tail_flipped(member.data_dir, rng, hit))
+            corrupted.add(damage.tail_flipped(member.data_dir, rng, corrupted))
 
 
-def _restart_leader(stage: Stage) -> None:
-    events.restart_leader(stage.members, stage.running, stage.etcd_dir)
+def _restart_leader(context: Stage) -> None:
+    events.restart_leader(context.members, context.running, context.etcd_dir)
 
 
-def _cut_leader_off(stage: Stage) -> None:
-    events.cut_leader_off(stage.members, stage.running)
+def _cut_leader_off(context: Stage) -> None:
+    events.cut_leader_off(context.members, context.running)
 
 
-def _add_member(stage: Stage) -> None:
-    events.add_member(stage.members, stage.members[-1])
+def _add_member(context: Stage) -> None:
+    events.add_member(context.members, context.members[-1])
 
 
 def _dbs_torn(members: list[Member], rng: Random) -> None:
-    for member, tear in zip(members, (damage.leaf_zeroed, damage.root_zeroed, damage.db_cut), strict=False):
-        tear(member.data_dir, rng)
+    for member, corrupt in zip(members, (damage.leaf_zeroed, damage.root_zeroed, damage.db_cut), strict=False):
+        corrupt(member.data_dir, rng)
 
 
 SCENARIOS = (
     Scenario(
         name="every-member-broken-differently",
-        about="a db page destroyed on one, a bit flipped in the WAL of the second, the WAL of the third cut",
+        about="one member has a zeroed db page, one a flipped WAL bit, and one a truncated WAL",
         wreck=_each_differently,
         verdict="rebuild",
         nothing_lost=True,
@@ -134,35 +136,35 @@ SCENARIOS = (
     ),
     Scenario(
         name="power-cut",
-        about="every member killed at once, nothing else broken",
+        about="all members are killed at once, with no disk damage",
         wreck=_nothing,
         verdict="start as is",
         nothing_lost=True,
     ),
     Scenario(
         name="wal-corrupt-below",
-        about="every WAL has a flipped bit below what its db holds",
+        about="every WAL has a flipped bit in an entry that the db has applied",
         wreck=_flip_below,
         verdict="rebuild",
         nothing_lost=True,
     ),
     Scenario(
         name="wal-corrupt-above",
-        about="every WAL has a flipped bit above what its db holds",
+        about="every WAL has a flipped bit in an entry that the db has not applied",
         wreck=_flip_above,
         verdict="rebuild",
         nothing_lost=False,
     ),
     Scenario(
         name="db-torn",
-        about="every db is torn, each in another place; the logs reach back to the start",
+        about="each db is damaged in a different place, but the WALs are complete",
         wreck=_dbs_torn,
         verdict="rebuild",
         nothing_lost=True,
     ),
     Scenario(
         name="wal-gone",
-        about="every WAL is gone, the dbs stay: etcd would start, and swallow writes",
+        about="all WALs are lost but the dbs remain, so etcd would start and silently drop writes",
         wreck=_wals_gone,
         verdict="rebuild",
         nothing_lost=False,
@@ -170,7 +172,7 @@ SCENARIOS = (
     ),
     Scenario(
         name="diverged",
-        about="one member's data differs from the others', which no etcd sees",
+        about="one member's data differs from the rest, and etcd does not detect it",
         wreck=_diverge_one,
         verdict="start as is",
         nothing_lost=True,
@@ -178,7 +180,7 @@ SCENARIOS = (
     ),
     Scenario(
         name="mixed-terms",
-        about="leaders changed, the last one was cut off while it went on; then a bit flipped in every WAL's tail",
+        about="the leader changes and the new one is isolated, then a bit flips near the end of every WAL",
         wreck=_tails_flipped,
         verdict="rebuild",
         nothing_lost=True,
@@ -188,7 +190,7 @@ SCENARIOS = (
     ),
     Scenario(
         name="member-added-in-the-tail",
-        about="a member was added just before the power cut; a bit flipped in every WAL's tail",
+        about="a member is added just before the power cut, then a bit flips near the end of every WAL",
         wreck=_tails_flipped,
         verdict="rebuild",
         nothing_lost=True,
@@ -198,7 +200,7 @@ SCENARIOS = (
     ),
     Scenario(
         name="one-disk-left",
-        about="all disks but the one with the highest log are lost",
+        about="only the disk with the most up-to-date WAL survives",
         wreck=_one_left,
         verdict="rebuild",
         nothing_lost=True,
@@ -206,7 +208,7 @@ SCENARIOS = (
     ),
     Scenario(
         name="from-snapshot",
-        about="all disks are lost, a snapshot is left",
+        about="all disks are lost, but a snapshot survives",
         wreck=_all_lost,
         verdict="rebuild",
         nothing_lost=False,
@@ -214,7 +216,7 @@ SCENARIOS = (
     ),
     Scenario(
         name="tool-killed",
-        about="requorum is killed midway, and resumed",
+        about="requorum is killed during the recovery, and the run is resumed",
         wreck=_flip_below,
         verdict="rebuild",
         nothing_lost=True,
@@ -222,7 +224,7 @@ SCENARIOS = (
     ),
     Scenario(
         name="rollback",
-        about="a recovery is rolled back, then done again",
+        about="a recovery is rolled back, then run again",
         wreck=_flip_below,
         verdict="rebuild",
         nothing_lost=True,
@@ -233,6 +235,6 @@ DEFAULT = "every-member-broken-differently"
 
 
 def named(name: str) -> list[Scenario]:
-    """The scenarios of that name, or that begin with it."""
+    """Return the scenario called ``name``, or else all scenarios whose names start with ``name`` and a hyphen."""
     exact = [scenario for scenario in SCENARIOS if scenario.name == name]
     return exact or [scenario for scenario in SCENARIOS if scenario.name.startswith(f"{name}-")]

@@ -1,4 +1,4 @@
-"""Ways to wreck a member's disk, and a fingerprint of what lies on it afterwards."""
+"""Inspect and damage a rehearsal member's disk, and fingerprint its files to detect later changes."""
 
 import errno
 import hashlib
@@ -16,7 +16,7 @@ from requorum.rehearsal.cluster import Member
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Disk:
-    """What lies on a member's disk: enough to aim at something."""
+    """The positions of a member's db and WAL, used to choose which entry to damage."""
 
     consistent_index: int
     last_term: int
@@ -24,14 +24,14 @@ class Disk:
 
 
 def look(member: Member) -> Disk:
-    """Read a member's disk."""
+    """Read the db's consistent index and the WAL's last term and index."""
     layout = datadir.layout_of(str(member.data_dir))
     term, index = waldir.read_log(layout.wal_dir).last
     return Disk(consistent_index=dbfile.read_facts(layout.db).consistent_index, last_term=term, last_index=index)
 
 
 def flip_entry(member: Member, index: int, rng: Random) -> bool:
-    """Flip one bit in the data of a log entry; says whether exactly that entry cannot be read any more."""
+    """Flip a bit in the WAL entry at ``index``, and return whether it is now the only unreadable entry."""
     layout = datadir.layout_of(str(member.data_dir))
     for record in waldir.records_of(layout.wal_dir):
         if record.type != scan.ENTRY or waldir.entry_index(record.data) != index:
@@ -47,7 +47,7 @@ def flip_entry(member: Member, index: int, rng: Random) -> bool:
 
 
 def lose_disk(member: Member) -> None:
-    """The whole data dir is gone."""
+    """Delete the member's data dir."""
     shutil.rmtree(member.data_dir)
 
 
@@ -56,7 +56,7 @@ _ZEROES = bytes(_BLOCK)
 
 
 def content_of(path: Path) -> str:
-    """A file's content as one number. A WAL file is 64 MB of mostly zeroes: holes are passed over."""
+    """Return a hash of the file's content. Holes are skipped for speed, because a 64 MB WAL file is mostly zeros."""
     digest = hashlib.sha256()
     with path.open("rb", buffering=0) as file:
         size, offset = os.fstat(file.fileno()).st_size, 0
@@ -79,10 +79,10 @@ Fingerprint = dict[str, tuple[object, ...]]
 
 
 def fingerprint(folder: Path) -> Fingerprint:
-    """Content, owner, mode and extended attributes of every file and folder below ``folder``."""
-    found: Fingerprint = {}
+    """Return the content hash, owner, mode and extended attributes of everything under ``directory``, by path."""
+    entries: Fingerprint = {}
     if not folder.exists():
-        return found
+        return entries
     for path in sorted(folder.rglob("*")):
         info = path.lstat()
         attributes = {
@@ -91,11 +91,11 @@ def fingerprint(folder: Path) -> Fingerprint:
         content = ""
         if path.is_file() and not path.is_symlink():
             content = content_of(path)
-        found[str(path.relative_to(folder))] = (
+        entries[str(path.relative_to(folder))] = (
             content,
             info.st_uid,
             info.st_gid,
             info.st_mode,
             tuple(sorted(attributes.items())),
         )
-    return found
+    return entries
