@@ -7,7 +7,7 @@ it too.
 
 from dataclasses import dataclass, replace
 
-from requorum.procedures import recover
+from requorum.procedures import outlines
 from requorum.procedures.model import MemberRole, Phase, Plan, PlanKind
 from requorum.reasons import Reason, merged, reasons_of, with_warnings
 from requorum.verdict.model import Finding, RolledBackWrites, Source
@@ -158,11 +158,11 @@ def _phases(approved: Plan, plan: Plan) -> tuple[Phase, ...]:
     """Return the phases of the updated plan. Those after the re-survey are regenerated if their inputs changed."""
     if _outline(approved) == _outline(plan):
         return approved.phases
-    outline = recover.START if plan.kind == "start as is" else recover.REBUILD
+    outline = outlines.START if plan.kind == "start as is" else outlines.REBUILD
     if not any(phase.steps[0].kind == "pin images" for phase in approved.phases):
         # Older releases did not pin images. Step IDs in the journal contain the phase number, which must not shift.
-        outline = [phase for phase in outline if phase[2] is not recover.with_images]
-    regenerated = recover.with_phases(plan, outline)
+        outline = [phase for phase in outline if phase[2] is not outlines.with_images]
+    regenerated = outlines.with_phases(plan, outline)
     return (*approved.phases[: _last_look(approved)], *regenerated.phases[_last_look(regenerated) :])
 
 
@@ -185,5 +185,5 @@ def _last_look(plan: Plan) -> int:
 
 def without_programs(agreed: Plan, plan: Plan) -> tuple[str, ...]:
     """Return the members that ``plan`` starts but that lack etcd binaries, because ``approved`` did not start them."""
-    supplied = {member.name for member in recover.bring(agreed)}
-    return tuple(member.name for member in recover.bring(plan) if member.name not in supplied)
+    supplied = {member.name for member in outlines.bring(agreed)}
+    return tuple(member.name for member in outlines.bring(plan) if member.name not in supplied)

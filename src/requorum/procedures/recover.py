@@ -3,10 +3,8 @@
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import replace
 
-from requorum.errors import Refused
-from requorum.etcd.versions import minor_of, numbers
+from requorum.etcd.versions import numbers
 from requorum.evidence.model import (
-    Binaries,
     DbEvidence,
     Deployment,
     MemberEvidence,
@@ -15,13 +13,18 @@ from requorum.evidence.model import (
     held_by,
 )
 from requorum.procedures import authentication, gates, names, rejoining
-from requorum.procedures.model import Phase, Plan, PlanHost, PlanMember, Step, StepKind, images_of
+from requorum.procedures.model import Plan, PlanMember
+from requorum.procedures.outlines import REBUILD as REBUILD
+from requorum.procedures.outlines import START as START
+from requorum.procedures.outlines import with_images as with_images
+from requorum.procedures.outlines import with_phases as with_phases
+from requorum.procedures.planning import new_plan
+from requorum.procedures.planning import planned_member as planned_member
 from requorum.reasons import Reason, add_warnings, reasons_of, with_warnings
 from requorum.shellwords import operand
 from requorum.verdict import model
 from requorum.verdict.checks import leftovers, versions
-from requorum.verdict.cluster import shutdown_record
-from requorum.verdict.cluster.identity import identities, member_id
+from requorum.verdict.cluster.identity import identities
 from requorum.verdict.explain import rolled_back
 from requorum.verdict.loss.quorum_proof import start_loss
 from requorum.verdict.model import Source, Verdict
@@ -131,66 +134,6 @@ def _made(
     if not (bool(source_id) if named is None else named):
         return plan
     return with_warnings(replace(plan, named=True), (*gates.chosen_against(verdict, source), *reasons_of(plan)))
-
-
-def _tools(evidence: MemberEvidence, survey: Survey, directory: str, run: str) -> Binaries:
-    """Return the etcd binaries on the member's host or, if it has none, the paths at which the run supplies them."""
-    if evidence.binaries and not evidence.binaries.in_container:
-        return evidence.binaries
-    assert evidence.layout
-    version = versions.program_of(evidence, survey)
-    if directory and minor_of(version) == minor_of(survey.etcd_version):
-        version = survey.etcd_version  # the operator's binaries take precedence over the image's
-    if evidence.name in _without_tools(survey):
-        directory = f"{evidence.layout.work}/{run}/tools"
-    return Binaries(
-        etcd=f"{directory}/etcd", etcdctl=f"{directory}/etcdctl", etcdutl=f"{directory}/etcdutl", version=version
-    )
-
-
-def _without_tools(survey: Survey) -> set[str]:
-    return {
-        member.name
-        for member in survey.members
-        if (member.binaries is None or member.binaries.in_container)
-        and member.known_deployment
-        and member.known_deployment.supervised
-    }
-
-
-def planned_member(evidence: MemberEvidence, role: str, why: str, survey: Survey, tools: str, run: str) -> PlanMember:
-    """Return the plan entry for a member. Raises Refused if the survey could not determine how it is set up."""
-    hint = "fix the cause, run `requorum survey` to check the fix, then rerun the command"
-    if isinstance(evidence.config, Unknown):
-        text = f"{evidence.name}: cannot read the etcd configuration: {evidence.config.unknown}"
-        raise Refused(text, code="config-unknown", hint=hint)
-    if isinstance(evidence.deployment, Unknown):
-        text = f"{evidence.name}: cannot determine how etcd is deployed: {evidence.deployment.unknown}"
-        raise Refused(text, code="deployment-unknown", hint=hint)
-    if isinstance(evidence.place, Unknown):
-        text = f"{evidence.name}: cannot inspect etcd's directories: {evidence.place.unknown}"
-        raise Refused(text, code="layout-unknown", hint=hint)
-    return PlanMember(
-        name=evidence.name,
-        host=evidence.host,
-        role=role,  # type: ignore[arg-type]
-        why=why,
-        config=evidence.config,
-        deployment=evidence.deployment,
-        place=evidence.place,
-        was_running=_was_running(evidence),
-        member_id=member_id(evidence),
-        stopped=evidence.known_process is not None and not evidence.known_process.running,
-        tools=_tools(evidence, survey, tools, run),
-        bring_tools=evidence.name in _without_tools(survey),
-    )
-
-
-def _was_running(evidence: MemberEvidence) -> bool:
-    """Return whether a rollback should restart etcd. A crash-looping etcd counts as running, even between restarts."""
-    if evidence.known_process and evidence.known_process.running:
-        return True
-    return evidence.known_deployment is not None and evidence.known_deployment.wanted
 
 
 def _start_plan(
@@ -367,118 +310,6 @@ def _rebuild_plan(
     return with_phases(add_warnings(plan, *warnings), REBUILD)
 
 
-def new_plan(
-    survey: Survey,
-    verdict: Verdict,
-    run: str,
-    tools: str,
-    members: tuple[PlanMember, ...],
-    powered_off: tuple[str, ...],
-) -> Plan:
-    """Return a plan with the fields that all kinds of plan share. The caller sets the kind and adds the phases."""
-    if not tools:
-        _gate_programs(members, survey)
-    cordoned = shutdown_record.left_cordoned(survey)
-    dangers = tuple(finding for finding in verdict.findings if finding.level == "danger")
-    plan = Plan(
-        run=run,
-        made=survey.at,
-        cluster=verdict.cluster,
-        cluster_id=verdict.cluster_id,
-        kind="rebuild",
-        summary=verdict.summary,
-        proof=verdict.proof,
-        tools=tools,
-        etcd_version=survey.etcd_version,
-        members=members,
-        source=None,
-        source_on="",
-        snapshots=tuple(
-            f"{snapshot.host}:{snapshot.path}" if snapshot.host else snapshot.path
-            for snapshot in survey.snapshots
-            if not snapshot.found
-        ),
-        token="",
-        bump=0,
-        least_revision=0,
-        loss_at_most=0,
-        powered_off=powered_off,
-        phases=(),
-        warnings=(),
-        dangers=tuple(f"{finding.subject}: {finding.text}" for finding in dangers),
-        danger_findings=dangers,
-        seen_revision=survey.seen_revision,
-        full=any(_is_full(member) for member in survey.members),
-        auth_enabled=authentication.user_store(survey).enabled,
-        earlier_runs=_runs_kept(survey),
-        hosts=tuple(
-            PlanHost(name=host.name, roles=host.roles, address=host.address, services=host.services, pods=host.pods)
-            for host in survey.hosts
-            if not host.unreachable
-        ),
-    )
-    return with_warnings(
-        plan, (*_left_alone(survey), *([Reason(code="nodes-cordoned", text=cordoned)] if cordoned else []))
-    )
-
-
-def _runs_kept(survey: Survey) -> tuple[str, ...]:
-    scans = [member.leftovers for member in survey.members if member.leftovers]
-    return tuple(sorted({kept.run for scan in scans for kept in scan.runs}))
-
-
-def _is_full(member: MemberEvidence) -> bool:
-    """Return whether the member's db has reached its quota. The size is checked too: the alarm may be only in the WAL."""
-    if member.readable_db is None:
-        return False
-    quota = member.known_config.quota if member.known_config else 0
-    return any("NOSPACE" in alarm for alarm in member.readable_db.alarms) or 0 < quota <= member.readable_db.total_size
-
-
-def _gate_programs(members: Sequence[PlanMember], survey: Survey) -> None:
-    """Raise Refused, before anything is stopped, if the run could not obtain working etcd binaries.
-
-    Binaries can be copied from another host or extracted from an image, but extraction requires containerd.
-    """
-    if members and all(member.bring_tools and not member.deployment.image for member in members):
-        reasons = [
-            f"{member.name}: {member.tools.unknown}" for member in survey.members if isinstance(member.tools, Unknown)
-        ]
-        raise Refused(
-            f"no host has working etcd binaries: {'; '.join(reasons)}",
-            code="binaries-missing",
-            changed="nothing was changed",
-            hint=f"supply the binaries of etcd {survey.etcd_version} with `--etcd-dir DIR`",
-        )
-    for member in members:
-        deployment = member.deployment
-        if member.bring_tools and member.role != "leave fenced" and deployment.image and deployment.sealed_by:
-            raise Refused(
-                f"{member.host}: the etcd binaries exist only in the image {deployment.image}, and requorum cannot "
-                f"extract them with the container runtime at {deployment.sealed_by}",
-                code="binaries-missing",
-                hint="supply etcd binaries of "
-                f"{f'version {deployment.version}' if deployment.version else 'the same version'} with "
-                "`--etcd-dir DIR`",
-            )
-
-
-def _left_alone(survey: Survey) -> tuple[Reason, ...]:
-    """Return a warning for each control-plane host whose components cannot be stopped and may keep writing to etcd."""
-    warnings = [
-        Reason(
-            code="control-plane-not-stopped",
-            subject=host.name,
-            text=f"{host.name}: cannot stop the control plane ({host.unreachable or host.fault}); once the "
-            "cluster is back, restart kube-apiserver, controller-manager and scheduler on this host, or "
-            "their caches will stay stale",
-        )
-        for host in survey.hosts
-        if (host.unreachable or host.fault) and "control-plane" in host.roles
-    ]
-    return tuple(warnings)
-
-
 def _bench_host(survey: Survey, members: Sequence[PlanMember], source: Source) -> PlanMember:
     """Choose the member on whose host the source is built.
 
@@ -499,121 +330,3 @@ def _roomiest(members: Sequence[PlanMember], host: str) -> PlanMember:
     return next(
         (member for member in members if member.host == host), max(members, key=lambda member: member.place.free)
     )
-
-
-def bring(plan: Plan) -> tuple[PlanMember, ...]:
-    """Return the members that the plan starts or keeps running and whose hosts lack etcd binaries."""
-    return tuple(member for member in plan.started if member.bring_tools)
-
-
-def with_images(plan: Plan) -> tuple[PlanHost, ...]:
-    """Return the hosts on which the run fences static pods."""
-    return tuple(host for host in plan.hosts if images_of(plan, host))
-
-
-def _hosts(plan: Plan) -> tuple[PlanHost, ...]:
-    return tuple(host for host in plan.hosts if host.services or host.pods)
-
-
-def _all(plan: Plan) -> tuple[PlanMember, ...]:
-    return plan.members
-
-
-def _together(plan: Plan) -> tuple[None, ...]:
-    """Select one cluster-wide step if the plan starts several members, otherwise no step."""
-    return (None,) if len(plan.started) > 1 else ()
-
-
-def _starting(plan: Plan) -> tuple[PlanMember, ...]:
-    return plan.started
-
-
-def _damaged(plan: Plan) -> tuple[PlanMember, ...]:
-    return tuple(member for member in plan.members if member.rejoins)
-
-
-def _first(plan: Plan) -> tuple[PlanMember, ...]:
-    return tuple(member for member in plan.started if member.name in plan.first)
-
-
-def _rest(plan: Plan) -> tuple[PlanMember, ...]:
-    return tuple(member for member in plan.started if member.name not in plan.first)
-
-
-def _source_host(plan: Plan) -> tuple[PlanMember, ...]:
-    return (plan.member(plan.source_on),)
-
-
-def with_phases(plan: Plan, outline: "Outline") -> Plan:
-    """Return the plan with phases generated from ``outline``. Phases without steps are omitted."""
-    phases: list[Phase] = []
-    for title, kind, select in outline:
-        number = len(phases) + 1
-        targets: tuple[PlanMember | PlanHost | None, ...] = select(plan) if callable(select) else (None,)
-        steps = tuple(
-            Step(
-                id=f"{number:02}-{kind.replace(' ', '-')}" + (f"/{target.name}" if target else ""),
-                kind=kind,
-                member=target.name if isinstance(target, PlanMember) else "",
-                host=target.name if isinstance(target, PlanHost) else "",
-            )
-            for target in targets
-        )
-        if steps:
-            phases.append(Phase(title=title, steps=steps))
-    return replace(plan, phases=tuple(phases))
-
-
-Outline = Sequence[tuple[str, StepKind, object]]
-"""A template for a plan's phases, as (title, step kind, selector) rows.
-
-The selector returns the members or hosts that get a step. None stands for a single cluster-wide step.
-"""
-
-START: Outline = [
-    ("lock every member", "lock", _all),
-    ("pin the static pod images so that kubelet does not delete them", "pin images", with_images),
-    ("stop the services that write to etcd", "stop services", _hosts),
-    ("stop etcd and fence it so that it cannot restart", "fence", _all),
-    ("copy etcd binaries to the hosts that lack them", "bring tools", bring),
-    ("re-survey every disk in full and recheck the verdict", "look again", None),
-    ("back up the WALs and dbs", "copy aside", _starting),
-    ("run preflight checks", "preflight", _starting),
-    ("get final confirmation (no data has been moved yet)", "the operator's word", None),
-    ("configure and unfence a quorum with the most up-to-date WAL", "configure", _first),
-    ("start the initial quorum", "start", _first),
-    ("wait for the initial quorum to elect an up-to-date leader", "wait for a leader", None),
-    ("configure and unfence the remaining members", "configure", _rest),
-    ("start the remaining members", "start", _rest),
-    ("verify the cluster", "prove", None),
-    ("start saving a snapshot of the verified data", "save snapshot", None),
-    ("restart the stopped services", "start services", _hosts),
-    ("wait for the snapshot to finish", "finish snapshot", None),
-    ("set damaged members' data aside and resync them from the cluster", "join anew", _damaged),
-    ("unpin the images", "unpin images", with_images),
-    ("release the locks", "unlock", _all),
-]
-
-REBUILD: Outline = [
-    ("lock every member", "lock", _all),
-    ("pin the static pod images so that kubelet does not delete them", "pin images", with_images),
-    ("stop the services that write to etcd", "stop services", _hosts),
-    ("stop etcd and fence it so that it cannot restart", "fence", _all),
-    ("copy etcd binaries to the hosts that lack them", "bring tools", bring),
-    ("re-survey every disk in full and recheck the verdict", "look again", None),
-    ("build a snapshot from the source and test it in a temporary etcd", "build source", _source_host),
-    ("stage a new data dir next to each member's old data", "restore beside", _starting),
-    ("copy the restored db to the other members", "ship", _together),
-    ("run preflight checks", "preflight", _starting),
-    ("get final confirmation (no data has been moved yet)", "the operator's word", None),
-    ("set the old data aside", "set aside", _starting),
-    ("move the restored data into place", "move in", _starting),
-    ("configure the new cluster token and lift the fences", "configure", _starting),
-    ("start etcd", "start", _starting),
-    ("verify the cluster", "prove", None),
-    ("start saving a snapshot of the verified data", "save snapshot", None),
-    ("restart the stopped services", "start services", _hosts),
-    ("wait for the snapshot to finish", "finish snapshot", None),
-    ("unpin the images", "unpin images", with_images),
-    ("release the locks", "unlock", _all),
-]

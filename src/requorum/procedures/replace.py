@@ -18,7 +18,8 @@ from requorum.evidence.model import (
 )
 from requorum.procedures import ahead, gates, names
 from requorum.procedures.model import Plan, PlanMember
-from requorum.procedures.recover import Outline, bring, new_plan, planned_member, with_images, with_phases
+from requorum.procedures.outlines import Outline, all_members, bring, with_images, with_phases
+from requorum.procedures.planning import new_plan, planned_member
 from requorum.reasons import Reason, with_warnings
 from requorum.shellwords import quote
 from requorum.verdict.checks import leftovers, settings
@@ -196,10 +197,6 @@ def _moved(name: str, on: str, target: MemberEvidence) -> tuple[Reason, ...]:
             text=f"{text}; change it to {target.name} the next time you edit their configuration",
         ),
     )
-
-
-def _all(plan: Plan) -> tuple[PlanMember, ...]:
-    return plan.members
 
 
 def _new(plan: Plan) -> tuple[PlanMember, ...]:
@@ -419,7 +416,7 @@ def _gate(
 
 
 REPLACE: Outline = [
-    ("lock every member", "lock", _all),
+    ("lock every member", "lock", all_members),
     ("pin the static pod images so that kubelet does not delete them", "pin images", with_images),
     ("copy etcd binaries to the hosts that lack them", "bring tools", _staying_bare),
     ("start saving a snapshot", "save snapshot", None),
@@ -436,7 +433,7 @@ REPLACE: Outline = [
     ("wait for the learner to catch up, then promote it", "promote", None),
     ("verify the cluster", "prove", None),
     ("unpin the images", "unpin images", with_images),
-    ("release the locks", "unlock", _all),
+    ("release the locks", "unlock", all_members),
 ]
 
 REMOVE: Outline = [

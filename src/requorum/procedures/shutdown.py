@@ -8,8 +8,8 @@ from requorum.abridge import abridged, abridged_warnings
 from requorum.errors import Refused
 from requorum.evidence.model import Certificate, LogEvidence, MemberEvidence, Survey, Unknown
 from requorum.evidence.shutdown_record import PowerOff
-from requorum.procedures import recover
-from requorum.procedures.model import Plan, PlanHost, PlanMember, Power
+from requorum.procedures import outlines, planning
+from requorum.procedures.model import Plan, PlanHost, Power
 from requorum.procedures.replace import serves, would_not_restart
 from requorum.reasons import Reason, add_warnings, texts, with_warnings
 from requorum.shellwords import operand, quote
@@ -218,7 +218,7 @@ def base_plan(
 
     ``stopped_units`` lists the units that an earlier shutdown stopped, each as ``HOST: UNIT``.
     """
-    plan = recover.new_plan(survey, verdict, run, tools, (), ())
+    plan = planning.new_plan(survey, verdict, run, tools, (), ())
     # Cluster-wide requests go to the first member, so put a serving voter first.
     participants = sorted(
         (member for member in survey.members if member.name in roles),
@@ -235,7 +235,7 @@ def base_plan(
         for host in plan.hosts
     )
     members = tuple(
-        recover.planned_member(member, roles[member.name], "", survey, tools, run) for member in participants
+        planning.planned_member(member, roles[member.name], "", survey, tools, run) for member in participants
     )
     return with_warnings(replace(plan, members=members, hosts=hosts, snapshots=(), full=False), ())
 
@@ -296,7 +296,7 @@ def shutdown_plan(
         ),
         powered_off=verdict.unsurveyed,
     )
-    return recover.with_phases(with_warnings(plan, risks), SHUTDOWN)
+    return outlines.with_phases(with_warnings(plan, risks), SHUTDOWN)
 
 
 def _still_binding(survey: Survey) -> PowerOff | None:
@@ -376,11 +376,6 @@ def announcement(plan: Plan) -> str:
     return "\n".join(lines)
 
 
-def members(plan: Plan) -> tuple[PlanMember, ...]:
-    """All of them."""
-    return plan.members
-
-
 def _with(programs: Sequence[str]) -> object:
     def hosts(plan: Plan) -> tuple[PlanHost, ...]:
         return tuple(host for host in plan.hosts if any(host.running(programs)))
@@ -392,8 +387,8 @@ def _held(plan: Plan) -> tuple[PlanHost, ...]:
     return tuple(host for host in plan.hosts if plan.power.hold and (host.services or host.pods))
 
 
-SHUTDOWN: recover.Outline = [
-    ("lock every member", "lock", members),
+SHUTDOWN: outlines.Outline = [
+    ("lock every member", "lock", outlines.all_members),
     (
         "save and verify a snapshot, and copy it to every etcd host",
         "back up",
@@ -408,5 +403,5 @@ SHUTDOWN: recover.Outline = [
     ("wait until all members have the same index and hash", "settle", None),
     ("stop etcd on the followers, then on the leader", "stop etcd", None),
     ("read every disk in full and write the shutdown record", "certify", None),
-    ("release the locks", "unlock", members),
+    ("release the locks", "unlock", outlines.all_members),
 ]

@@ -5,7 +5,7 @@ from dataclasses import dataclass, replace
 from typing import Literal
 
 from requorum.evidence.model import BY_HAND, LogEvidence, MemberEvidence, Survey, Unknown, is_power_run
-from requorum.procedures import ahead, gates, recover, shutdown
+from requorum.procedures import ahead, gates, outlines, shutdown
 from requorum.procedures.model import Plan, PlanHost, PlanMember, Power
 from requorum.reasons import Reason, with_warnings
 from requorum.shellwords import operand
@@ -240,7 +240,7 @@ def startup_plan(
             *(Reason(code="shutdown-record-ignored", text=text) for text in shutdown_record.odd_copies(survey)),
         ),
     )
-    return recover.with_phases(plan, STARTUP)
+    return outlines.with_phases(plan, STARTUP)
 
 
 def _stacked(plan: Plan) -> tuple[PlanHost, ...]:
@@ -267,15 +267,15 @@ def _rest(plan: Plan) -> tuple[PlanMember, ...]:
 
 
 def _without_tools(plan: Plan) -> tuple[PlanMember, ...]:
-    return tuple(member for member in recover.bring(plan) if not member.deployment.image)
+    return tuple(member for member in outlines.bring(plan) if not member.deployment.image)
 
 
 def _hosts(plan: Plan) -> tuple[PlanHost, ...]:
     return tuple(host for host in plan.hosts if (host.services or host.pods) and not plan.power.etcd_only)
 
 
-STARTUP: recover.Outline = [
-    ("lock every member", "lock", shutdown.members),
+STARTUP: outlines.Outline = [
+    ("lock every member", "lock", outlines.all_members),
     ("pin the static pod images so that kubelet does not delete them", "pin images", _stacked),
     ("keep the control plane stopped until etcd is verified", "stop services", _stacked),
     ("copy etcd binaries to the hosts that lack them", "bring tools", _without_tools),
@@ -287,5 +287,5 @@ STARTUP: recover.Outline = [
     ("wait for the nodes and uncordon those that the shutdown cordoned", "uncordon", None),
     ("wait for the workloads", "wait for workloads", None),
     ("unpin the images", "unpin images", _stacked),
-    ("release the locks", "unlock", shutdown.members),
+    ("release the locks", "unlock", outlines.all_members),
 ]

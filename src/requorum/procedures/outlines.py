@@ -1,0 +1,128 @@
+"""Generate a plan's phases from an outline, and define the outlines of the two kinds of recovery.
+
+The order is a safety guarantee: no data is moved until the re-survey, the preflight checks and the confirmation pass.
+"""
+
+from collections.abc import Sequence
+from dataclasses import replace
+
+from requorum.procedures.model import Phase, Plan, PlanHost, PlanMember, Step, StepKind, images_of
+
+Outline = Sequence[tuple[str, StepKind, object]]
+"""A template for a plan's phases, as (title, step kind, selector) rows.
+
+The selector returns the members or hosts that get a step. None stands for a single cluster-wide step.
+"""
+
+
+def bring(plan: Plan) -> tuple[PlanMember, ...]:
+    """Return the members that the plan starts or keeps running and whose hosts lack etcd binaries."""
+    return tuple(member for member in plan.started if member.bring_tools)
+
+
+def with_images(plan: Plan) -> tuple[PlanHost, ...]:
+    """Return the hosts on which the run fences static pods."""
+    return tuple(host for host in plan.hosts if images_of(plan, host))
+
+
+def _hosts(plan: Plan) -> tuple[PlanHost, ...]:
+    return tuple(host for host in plan.hosts if host.services or host.pods)
+
+
+def all_members(plan: Plan) -> tuple[PlanMember, ...]:
+    """Select every member of the plan."""
+    return plan.members
+
+
+def _together(plan: Plan) -> tuple[None, ...]:
+    """Select one cluster-wide step if the plan starts several members, otherwise no step."""
+    return (None,) if len(plan.started) > 1 else ()
+
+
+def _starting(plan: Plan) -> tuple[PlanMember, ...]:
+    return plan.started
+
+
+def _damaged(plan: Plan) -> tuple[PlanMember, ...]:
+    return tuple(member for member in plan.members if member.rejoins)
+
+
+def _first(plan: Plan) -> tuple[PlanMember, ...]:
+    return tuple(member for member in plan.started if member.name in plan.first)
+
+
+def _rest(plan: Plan) -> tuple[PlanMember, ...]:
+    return tuple(member for member in plan.started if member.name not in plan.first)
+
+
+def _source_host(plan: Plan) -> tuple[PlanMember, ...]:
+    return (plan.member(plan.source_on),)
+
+
+def with_phases(plan: Plan, outline: Outline) -> Plan:
+    """Return the plan with phases generated from ``outline``. Phases without steps are omitted."""
+    phases: list[Phase] = []
+    for title, kind, select in outline:
+        number = len(phases) + 1
+        targets: tuple[PlanMember | PlanHost | None, ...] = select(plan) if callable(select) else (None,)
+        steps = tuple(
+            Step(
+                id=f"{number:02}-{kind.replace(' ', '-')}" + (f"/{target.name}" if target else ""),
+                kind=kind,
+                member=target.name if isinstance(target, PlanMember) else "",
+                host=target.name if isinstance(target, PlanHost) else "",
+            )
+            for target in targets
+        )
+        if steps:
+            phases.append(Phase(title=title, steps=steps))
+    return replace(plan, phases=tuple(phases))
+
+
+_PREPARE: Outline = [
+    ("lock every member", "lock", all_members),
+    ("pin the static pod images so that kubelet does not delete them", "pin images", with_images),
+    ("stop the services that write to etcd", "stop services", _hosts),
+    ("stop etcd and fence it so that it cannot restart", "fence", all_members),
+    ("copy etcd binaries to the hosts that lack them", "bring tools", bring),
+    ("re-survey every disk in full and recheck the verdict", "look again", None),
+]
+
+_VERIFY: Outline = [
+    ("verify the cluster", "prove", None),
+    ("start saving a snapshot of the verified data", "save snapshot", None),
+    ("restart the stopped services", "start services", _hosts),
+    ("wait for the snapshot to finish", "finish snapshot", None),
+]
+
+START: Outline = [
+    *_PREPARE,
+    ("back up the WALs and dbs", "copy aside", _starting),
+    ("run preflight checks", "preflight", _starting),
+    ("get final confirmation (no data has been moved yet)", "the operator's word", None),
+    ("configure and unfence a quorum with the most up-to-date WAL", "configure", _first),
+    ("start the initial quorum", "start", _first),
+    ("wait for the initial quorum to elect an up-to-date leader", "wait for a leader", None),
+    ("configure and unfence the remaining members", "configure", _rest),
+    ("start the remaining members", "start", _rest),
+    *_VERIFY,
+    ("set damaged members' data aside and resync them from the cluster", "join anew", _damaged),
+    ("unpin the images", "unpin images", with_images),
+    ("release the locks", "unlock", all_members),
+]
+
+REBUILD: Outline = [
+    *_PREPARE,
+    ("build a snapshot from the source and test it in a temporary etcd", "build source", _source_host),
+    ("stage a new data dir next to each member's old data", "restore beside", _starting),
+    ("copy the restored db to the other members", "ship", _together),
+    ("run preflight checks", "preflight", _starting),
+    ("get final confirmation (no data has been moved yet)", "the operator's word", None),
+    ("set the old data aside", "set aside", _starting),
+    ("move the restored data into place", "move in", _starting),
+    ("configure the new cluster token and lift the fences", "configure", _starting),
+    ("start etcd", "start", _starting),
+    *_VERIFY,
+    ("unpin the images", "unpin images", with_images),
+    ("release the locks", "unlock", all_members),
+]

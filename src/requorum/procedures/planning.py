@@ -1,0 +1,191 @@
+"""Build the parts that every kind of plan takes from a survey: its members, hosts and common fields."""
+
+from collections.abc import Sequence
+
+from requorum.errors import Refused
+from requorum.etcd.versions import minor_of
+from requorum.evidence.model import (
+    Binaries,
+    MemberEvidence,
+    Survey,
+    Unknown,
+)
+from requorum.procedures import authentication
+from requorum.procedures.model import Plan, PlanHost, PlanMember
+from requorum.reasons import Reason, with_warnings
+from requorum.verdict.checks import versions
+from requorum.verdict.cluster import shutdown_record
+from requorum.verdict.cluster.identity import member_id
+from requorum.verdict.model import Verdict
+
+
+def new_plan(
+    survey: Survey,
+    verdict: Verdict,
+    run: str,
+    tools: str,
+    members: tuple[PlanMember, ...],
+    powered_off: tuple[str, ...],
+) -> Plan:
+    """Return a plan with the fields that all kinds of plan share. The caller sets the kind and adds the phases."""
+    if not tools:
+        _gate_programs(members, survey)
+    cordoned = shutdown_record.left_cordoned(survey)
+    dangers = tuple(finding for finding in verdict.findings if finding.level == "danger")
+    plan = Plan(
+        run=run,
+        made=survey.at,
+        cluster=verdict.cluster,
+        cluster_id=verdict.cluster_id,
+        kind="rebuild",
+        summary=verdict.summary,
+        proof=verdict.proof,
+        tools=tools,
+        etcd_version=survey.etcd_version,
+        members=members,
+        source=None,
+        source_on="",
+        snapshots=tuple(
+            f"{snapshot.host}:{snapshot.path}" if snapshot.host else snapshot.path
+            for snapshot in survey.snapshots
+            if not snapshot.found
+        ),
+        token="",
+        bump=0,
+        least_revision=0,
+        loss_at_most=0,
+        powered_off=powered_off,
+        phases=(),
+        warnings=(),
+        dangers=tuple(f"{finding.subject}: {finding.text}" for finding in dangers),
+        danger_findings=dangers,
+        seen_revision=survey.seen_revision,
+        full=any(_is_full(member) for member in survey.members),
+        auth_enabled=authentication.user_store(survey).enabled,
+        earlier_runs=_runs_kept(survey),
+        hosts=tuple(
+            PlanHost(name=host.name, roles=host.roles, address=host.address, services=host.services, pods=host.pods)
+            for host in survey.hosts
+            if not host.unreachable
+        ),
+    )
+    return with_warnings(
+        plan, (*_left_alone(survey), *([Reason(code="nodes-cordoned", text=cordoned)] if cordoned else []))
+    )
+
+
+def planned_member(evidence: MemberEvidence, role: str, why: str, survey: Survey, tools: str, run: str) -> PlanMember:
+    """Return the plan entry for a member. Raises Refused if the survey could not determine how it is set up."""
+    hint = "fix the cause, run `requorum survey` to check the fix, then rerun the command"
+    if isinstance(evidence.config, Unknown):
+        text = f"{evidence.name}: cannot read the etcd configuration: {evidence.config.unknown}"
+        raise Refused(text, code="config-unknown", hint=hint)
+    if isinstance(evidence.deployment, Unknown):
+        text = f"{evidence.name}: cannot determine how etcd is deployed: {evidence.deployment.unknown}"
+        raise Refused(text, code="deployment-unknown", hint=hint)
+    if isinstance(evidence.place, Unknown):
+        text = f"{evidence.name}: cannot inspect etcd's directories: {evidence.place.unknown}"
+        raise Refused(text, code="layout-unknown", hint=hint)
+    return PlanMember(
+        name=evidence.name,
+        host=evidence.host,
+        role=role,  # type: ignore[arg-type]
+        why=why,
+        config=evidence.config,
+        deployment=evidence.deployment,
+        place=evidence.place,
+        was_running=_was_running(evidence),
+        member_id=member_id(evidence),
+        stopped=evidence.known_process is not None and not evidence.known_process.running,
+        tools=_tools(evidence, survey, tools, run),
+        bring_tools=evidence.name in _without_tools(survey),
+    )
+
+
+def _tools(evidence: MemberEvidence, survey: Survey, directory: str, run: str) -> Binaries:
+    """Return the etcd binaries on the member's host or, if it has none, the paths at which the run supplies them."""
+    if evidence.binaries and not evidence.binaries.in_container:
+        return evidence.binaries
+    assert evidence.layout
+    version = versions.program_of(evidence, survey)
+    if directory and minor_of(version) == minor_of(survey.etcd_version):
+        version = survey.etcd_version  # the operator's binaries take precedence over the image's
+    if evidence.name in _without_tools(survey):
+        directory = f"{evidence.layout.work}/{run}/tools"
+    return Binaries(
+        etcd=f"{directory}/etcd", etcdctl=f"{directory}/etcdctl", etcdutl=f"{directory}/etcdutl", version=version
+    )
+
+
+def _without_tools(survey: Survey) -> set[str]:
+    return {
+        member.name
+        for member in survey.members
+        if (member.binaries is None or member.binaries.in_container)
+        and member.known_deployment
+        and member.known_deployment.supervised
+    }
+
+
+def _was_running(evidence: MemberEvidence) -> bool:
+    """Return whether a rollback should restart etcd. A crash-looping etcd counts as running, even between restarts."""
+    if evidence.known_process and evidence.known_process.running:
+        return True
+    return evidence.known_deployment is not None and evidence.known_deployment.wanted
+
+
+def _runs_kept(survey: Survey) -> tuple[str, ...]:
+    scans = [member.leftovers for member in survey.members if member.leftovers]
+    return tuple(sorted({kept.run for scan in scans for kept in scan.runs}))
+
+
+def _is_full(member: MemberEvidence) -> bool:
+    """Return whether the member's db has reached its quota. The size is checked too: the alarm may be only in the WAL."""
+    if member.readable_db is None:
+        return False
+    quota = member.known_config.quota if member.known_config else 0
+    return any("NOSPACE" in alarm for alarm in member.readable_db.alarms) or 0 < quota <= member.readable_db.total_size
+
+
+def _gate_programs(members: Sequence[PlanMember], survey: Survey) -> None:
+    """Raise Refused, before anything is stopped, if the run could not obtain working etcd binaries.
+
+    Binaries can be copied from another host or extracted from an image, but extraction requires containerd.
+    """
+    if members and all(member.bring_tools and not member.deployment.image for member in members):
+        reasons = [
+            f"{member.name}: {member.tools.unknown}" for member in survey.members if isinstance(member.tools, Unknown)
+        ]
+        raise Refused(
+            f"no host has working etcd binaries: {'; '.join(reasons)}",
+            code="binaries-missing",
+            changed="nothing was changed",
+            hint=f"supply the binaries of etcd {survey.etcd_version} with `--etcd-dir DIR`",
+        )
+    for member in members:
+        deployment = member.deployment
+        if member.bring_tools and member.role != "leave fenced" and deployment.image and deployment.sealed_by:
+            raise Refused(
+                f"{member.host}: the etcd binaries exist only in the image {deployment.image}, and requorum cannot "
+                f"extract them with the container runtime at {deployment.sealed_by}",
+                code="binaries-missing",
+                hint="supply etcd binaries of "
+                f"{f'version {deployment.version}' if deployment.version else 'the same version'} with "
+                "`--etcd-dir DIR`",
+            )
+
+
+def _left_alone(survey: Survey) -> tuple[Reason, ...]:
+    """Return a warning for each control-plane host whose components cannot be stopped and may keep writing to etcd."""
+    warnings = [
+        Reason(
+            code="control-plane-not-stopped",
+            subject=host.name,
+            text=f"{host.name}: cannot stop the control plane ({host.unreachable or host.fault}); once the "
+            "cluster is back, restart kube-apiserver, controller-manager and scheduler on this host, or "
+            "their caches will stay stale",
+        )
+        for host in survey.hosts
+        if (host.unreachable or host.fault) and "control-plane" in host.roles
+    ]
+    return tuple(warnings)
