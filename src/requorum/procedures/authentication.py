@@ -31,11 +31,11 @@ class UserStore:
 def user_store(survey: Survey, source: Source | None = None) -> UserStore:
     """Return the user store for a rebuild from ``source``, or that of the most up-to-date member if it is None."""
     dbs = [
-        (holder.host, holder.readable_db)
+        (holder.host, holder.sound_db)
         for holders in (survey.members, survey.snapshots if source else ())
         for holder in holders
-        if holder.readable_db and holder.readable_db.sound
-        if source is None or (holder.host, holder.readable_db.path) == (source.host, source.db)
+        if holder.sound_db
+        if source is None or (holder.host, holder.sound_db.path) == (source.host, source.db)
     ]
     host, db = max(dbs, key=lambda pair: pair[1].applied_index) if dbs else ("", None)
     index = db.applied_index if db else 0

@@ -141,10 +141,10 @@ def _runs_kept(survey: Survey) -> tuple[str, ...]:
 
 def _is_full(member: MemberEvidence) -> bool:
     """Return whether the member's db has reached its quota. The size is checked too: the alarm may be only in the WAL."""
-    if member.readable_db is None:
+    if (db := member.readable_db) is None:
         return False
     quota = member.known_config.quota if member.known_config else 0
-    return any("NOSPACE" in alarm for alarm in member.readable_db.alarms) or 0 < quota <= member.readable_db.total_size
+    return any("NOSPACE" in alarm for alarm in db.alarms) or 0 < quota <= db.total_size
 
 
 def _gate_programs(members: Sequence[PlanMember], survey: Survey) -> None:

@@ -5,7 +5,6 @@ from dataclasses import replace
 
 from requorum.etcd.versions import numbers
 from requorum.evidence.model import (
-    DbEvidence,
     Deployment,
     MemberEvidence,
     Survey,
@@ -232,8 +231,8 @@ def _least_revision(survey: Survey, source: Source, bump: int) -> int:
         return bump
     if not bump:
         return source.revision
-    dbs = [*(member.db for member in survey.members), *(snapshot.db for snapshot in survey.snapshots)]
-    last = [db.last_revision for db in dbs if isinstance(db, DbEvidence) and db.path == source.db]
+    dbs = [*(member.readable_db for member in survey.members), *(snapshot.readable_db for snapshot in survey.snapshots)]
+    last = [db.last_revision for db in dbs if db and db.path == source.db]
     return min([source.revision, *last]) + bump
 
 

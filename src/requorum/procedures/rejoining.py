@@ -1,6 +1,6 @@
 """Choose the damaged members that rejoin with an empty data dir after the others have started as is."""
 
-from requorum.evidence.model import DiskLayout, Survey, Unknown
+from requorum.evidence.model import DiskLayout, Survey
 from requorum.verdict.cluster.identity import recorded
 from requorum.verdict.model import StartAsIs
 
@@ -20,10 +20,10 @@ def ids(survey: Survey, start: StartAsIs) -> dict[str, int]:
     id_by_name = {
         member.name: next((id_by_url[url] for url in member.known_config.peer_urls if url in id_by_url), 0)
         for member in survey.members
-        if member.name in damaged and member.known_config and _can_begin_empty(member.place)
+        if member.name in damaged and member.known_config and _can_begin_empty(member.layout)
     }
     return {name: voter_id for name, voter_id in id_by_name.items() if voter_id}
 
 
-def _can_begin_empty(layout: DiskLayout | Unknown) -> bool:
-    return isinstance(layout, DiskLayout) and not layout.obstacle and not layout.wal_fixed
+def _can_begin_empty(layout: DiskLayout | None) -> bool:
+    return layout is not None and not layout.obstacle and not layout.wal_fixed

@@ -9,8 +9,6 @@ from dataclasses import replace
 from requorum.errors import Refused, UsageError
 from requorum.evidence.majority import not_compared
 from requorum.evidence.model import (
-    LiveEvidence,
-    LogEvidence,
     MemberEvidence,
     Peer,
     Survey,
@@ -245,9 +243,8 @@ def would_not_restart(member: MemberEvidence) -> str:
     etcd reads its WAL only at startup, so it keeps serving with a damaged WAL. The db is not checked, because it
     changes while it is being read.
     """
-    wal = member.log
-    runs = member.status is not None
-    return wal.refusals[0] if runs and isinstance(wal, LogEvidence) and wal.faults and wal.refusals else ""
+    wal = member.wal
+    return wal.refusals[0] if member.status and wal and wal.faults and wal.refusals else ""
 
 
 def _listed(live: Sequence[MemberEvidence]) -> tuple[Peer, ...]:
@@ -401,9 +398,9 @@ def _gate(
             hint=f"set wal-dir to a subdirectory ({target.place.wal_dir}/wal) in the etcd configuration, then "
             "rerun the command",
         )
-    if on and isinstance(target.live, LiveEvidence):
+    if on and target.status:
         raise Refused(
-            f"{on} is already running a member of etcd cluster {target.live.cluster_id:x}",
+            f"{on} is already running a member of etcd cluster {target.status.cluster_id:x}",
             code="member-running",
             hint="stop etcd on that host, or choose a host that is not running etcd",
         )

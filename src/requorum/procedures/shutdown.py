@@ -6,7 +6,7 @@ from dataclasses import replace
 
 from requorum.abridge import abridged, abridged_warnings
 from requorum.errors import Refused
-from requorum.evidence.model import Certificate, LogEvidence, MemberEvidence, Survey, Unknown
+from requorum.evidence.model import Certificate, MemberEvidence, Survey
 from requorum.evidence.shutdown_record import PowerOff
 from requorum.procedures import outlines, planning
 from requorum.procedures.model import Plan, PlanHost, Power
@@ -30,7 +30,7 @@ SNAPSHOTS_KEPT = 3
 
 def understood(member: MemberEvidence) -> bool:
     """Return whether the member's configuration, deployment and layout are known, so it can be stopped and started."""
-    return not any(isinstance(part, Unknown) for part in (member.config, member.deployment, member.place))
+    return all((member.known_config, member.known_deployment, member.layout))
 
 
 def objections(survey: Survey, verdict: Verdict, powered_off: Collection[str]) -> Iterator[Reason]:
@@ -142,7 +142,8 @@ def in_turn(plans: Sequence[Plan], skipped: Sequence[str]) -> list[Plan]:
 
 def has_room(member: MemberEvidence) -> bool:
     """Return whether the member's disk has space for a snapshot plus the reserve. An unknown layout counts as enough."""
-    return member.layout is None or member.layout.free >= getattr(member.db, "total_size", 0) + SPARE_BYTES
+    db_size = member.readable_db.total_size if member.readable_db else 0
+    return member.layout is None or member.layout.free >= db_size + SPARE_BYTES
 
 
 def expiring(certificates: Mapping[str, Sequence[Certificate]], before: float) -> Iterator[Reason]:
@@ -241,8 +242,8 @@ def base_plan(
 
 
 def _learns(member: MemberEvidence) -> bool:
-    wal = member.log
-    return isinstance(wal, LogEvidence) and any(wal.member_id in last.learners for last in wal.voter_sets[-1:])
+    wal = member.wal
+    return wal is not None and any(wal.member_id in last.learners for last in wal.voter_sets[-1:])
 
 
 def stopped_by(plan: Plan) -> tuple[str, ...]:

@@ -4,7 +4,7 @@ from collections.abc import Collection, Iterator
 from dataclasses import dataclass, replace
 from typing import Literal
 
-from requorum.evidence.model import BY_HAND, LogEvidence, MemberEvidence, Survey, Unknown, is_power_run
+from requorum.evidence.model import BY_HAND, MemberEvidence, Survey, is_power_run
 from requorum.procedures import ahead, gates, outlines, shutdown
 from requorum.procedures.model import Plan, PlanHost, PlanMember, Power
 from requorum.reasons import Reason, with_warnings
@@ -108,7 +108,7 @@ def decide(survey: Survey, verdict: Verdict, *, interrupted: bool, forced: bool)
 
 def _fenced(member: MemberEvidence) -> str:
     """Return the owner of the member's fence, or an empty string if there is no fence or a startup may lift it."""
-    fence_owner = "" if member.known_deployment is None else member.known_deployment.fenced_by
+    fence_owner = member.known_deployment.fenced_by if member.known_deployment else ""
     return "" if is_power_run(fence_owner) else fence_owner
 
 
@@ -128,13 +128,13 @@ def _unfit(survey: Survey, member: MemberEvidence) -> str:
         if other.status and other.status.leader
         for peer in other.status.members
     }
-    wal = member.log
-    if listed and isinstance(wal, LogEvidence) and (wal.cluster_id, wal.member_id, member.name) not in listed:
+    wal = member.wal
+    if listed and wal is not None and (wal.cluster_id, wal.member_id, member.name) not in listed:
         return "the IDs in the member's WAL do not match any cluster member of that name"
     # An earlier startup that skipped this member closed the shutdown record, but the disk must still match it.
     record = shutdown_record.newest(survey.members)
     recorded = record.disk(member.name) if record else None
-    same_member = recorded is not None and isinstance(wal, LogEvidence) and recorded.member_id == wal.member_id
+    same_member = recorded is not None and wal is not None and recorded.member_id == wal.member_id
     return (
         ahead.why(survey, member)
         or why_not(member)
@@ -157,10 +157,8 @@ def coming_up(survey: Survey) -> bool:
     }
 
     def starts(member: MemberEvidence) -> bool:
-        deployment = member.deployment
-        unfenced_pod = (
-            not isinstance(deployment, Unknown) and "kubelet.service" in deployment.units and not deployment.fenced_by
-        )
+        deployment = member.known_deployment
+        unfenced_pod = deployment is not None and "kubelet.service" in deployment.units and not deployment.fenced_by
         return runs_now(member) or (unfenced_pod and member.host in kubelets and not why_not(member))
 
     starting = sum(map(starts, survey.members))

@@ -128,7 +128,7 @@ def of_another_cluster(survey: Survey, member: MemberEvidence) -> str:
     cases.
     """
     serving = [other.status for other in survey.members if other.status and other.status.leader]
-    wal = member.wal if member.wal else None
+    wal = member.wal
     if (
         wal is None
         or not wal.voter_sets

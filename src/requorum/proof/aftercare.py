@@ -7,11 +7,10 @@ from typing import Any
 from requorum.hosts.parallel import parallel_map
 from requorum.hosts.system import commands
 from requorum.kubernetes.aftercare import MASTERS, REGISTRY, WEBHOOKS, master_note, webhook_notes
-from requorum.proof.prove import Asked
-from requorum.survey.member.endpoint import Denied
+from requorum.survey.member.endpoint import Denied, Endpoint
 
 
-def look(member: Asked) -> tuple[str, ...]:
+def look(member: Endpoint) -> tuple[str, ...]:
     """Return notes on webhooks and stale API server leases that could hinder the restart of Kubernetes."""
     try:
         masters, *webhooks = parallel_map(
@@ -25,7 +24,7 @@ def look(member: Asked) -> tuple[str, ...]:
     return tuple(notes)
 
 
-def _get(member: Asked, prefix: str) -> list[tuple[str, dict[str, Any]]]:
+def _get(member: Endpoint, prefix: str) -> list[tuple[str, dict[str, Any]]]:
     response = member.json(["get", prefix, "--prefix"])
     return [(base64.b64decode(pair["key"]).decode(errors="replace"), pair) for pair in response.get("kvs") or []]
 
@@ -34,6 +33,6 @@ def _value(kv: dict[str, Any]) -> bytes:
     return base64.b64decode(kv.get("value", ""))
 
 
-def _leases(member: Asked) -> set[int]:
+def _leases(member: Endpoint) -> set[int]:
     response = member.json(["lease", "list"])
     return {int(lease["id"]) for lease in response.get("leases") or []}

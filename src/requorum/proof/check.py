@@ -5,7 +5,7 @@ from dataclasses import dataclass, replace
 from typing import Literal
 
 from requorum.etcd import versions
-from requorum.evidence.model import Binaries, DiskLayout, MemberConfig, MemberEvidence, Survey, Unknown
+from requorum.evidence.model import MemberEvidence, Survey, Unknown
 from requorum.inventory.inventory import Accepted
 from requorum.procedures import shutdown
 from requorum.proof import advice, health, renewal
@@ -186,28 +186,27 @@ def _member(member: MemberEvidence, survey: Survey) -> list[Finding]:
 
     if text := shutdown.restart_fails(member, survey):
         warn("restart-would-fail", "", text)
-    config, layout = member.config, member.place
-    if isinstance(config, MemberConfig):
-        file_size = getattr(member.db, "file_size", 0)
-        if 0 < QUOTA_WARNING * config.quota < (total_size := getattr(member.db, "total_size", 0)):
+    config, layout, db = member.known_config, member.layout, member.readable_db
+    if config and db:
+        if 0 < QUOTA_WARNING * config.quota < db.total_size:
             warn(
                 "quota-nearly-full",
                 "quota",
-                f"the db uses {total_size >> 20} MiB of its {config.quota >> 20} MiB quota; run "
+                f"the db uses {db.total_size >> 20} MiB of its {config.quota >> 20} MiB quota; run "
                 "`requorum maintain` to free space",
             )
-        if isinstance(layout, DiskLayout) and layout.free < COPIES * file_size:
+        if layout and layout.free < COPIES * db.file_size:
             warn(
                 "no-space",
                 "room",
-                f"the data disk has only {layout.free >> 20} MiB free, but a recovery needs {COPIES * file_size >> 20} "
+                f"the data disk has only {layout.free >> 20} MiB free, but a recovery needs {COPIES * db.file_size >> 20} "
                 "MiB",
             )
-    if isinstance(layout, Unknown) and member.reachable:
+    if isinstance(member.place, Unknown) and member.reachable:
         warn(
             "layout-unknown",
             "layout",
-            f"a recovery would be refused because the directory layout is unknown: {layout.unknown}",
+            f"a recovery would be refused because the directory layout is unknown: {member.place.unknown}",
         )
     if isinstance(member.tools, Unknown) and member.reachable:
         warn(
@@ -224,7 +223,7 @@ def _member(member: MemberEvidence, survey: Survey) -> list[Finding]:
                 "known-faults",
                 f"etcd {version}: {'; '.join(faults)}; upgrade to {versions.mended_in(version)} or later",
             )
-        if member.status.next_at and isinstance(config, MemberConfig):
+        if member.status.next_at and config:
             warn(
                 "config-changed",
                 "endpoint-changed",
@@ -238,10 +237,10 @@ def _member(member: MemberEvidence, survey: Survey) -> list[Finding]:
                 f"the member is still a learner; run `etcdctl member promote {member.status.member_id:x}` to "
                 "promote it",
             )
-    if isinstance(member.tools, Binaries) and not member.tools.can_bump:
+    if member.binaries and not member.binaries.can_bump:
         warn(
             "no-revision-bump",
             "no-revision-bump",
-            f"etcd {member.tools.version} cannot bump the revision during a restore (3.5.10 or later can)",
+            f"etcd {member.binaries.version} cannot bump the revision during a restore (3.5.10 or later can)",
         )
     return findings

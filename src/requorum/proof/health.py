@@ -5,7 +5,7 @@ from collections.abc import Iterator, Sequence
 from dataclasses import replace
 
 from requorum import shellwords
-from requorum.evidence.model import LiveEvidence, MemberEvidence, Peer, Survey
+from requorum.evidence.model import MemberEvidence, Peer, Survey
 from requorum.procedures import names
 from requorum.procedures.replace import serves
 from requorum.proof import advice
@@ -131,8 +131,8 @@ def _stranger(member: MemberEvidence, listed: Sequence[Peer]) -> str:
     This detects a different etcd at the member's endpoint, and removed members that still run or remain in its db.
     """
     ids = {peer.id for peer in listed}
-    status, disk_id = member.live, member.wal.member_id if member.wal else 0
-    if isinstance(status, LiveEvidence) and disk_id and status.member_id != disk_id:
+    status, disk_id = member.status, member.wal.member_id if member.wal else 0
+    if status and disk_id and status.member_id != disk_id:
         return (
             f"a different member ({status.member_id:x}) responds at this endpoint, while the disk belongs to "
             f"member {disk_id:x}; run `ss -tlnp` on the host to see which process is listening"
@@ -142,7 +142,7 @@ def _stranger(member: MemberEvidence, listed: Sequence[Peer]) -> str:
             f"etcd is running as member {disk_id:x}, which is not in the cluster's member list; run "
             "`requorum survey` to see whether to replace it"
         )
-    if isinstance(status, LiveEvidence) and status.leader and member.readable_db:
+    if status and status.leader and member.readable_db:
         for peer in (peer for peer in member.readable_db.peers if peer.id not in ids):
             return (
                 f"the db still lists the removed member {peer.name} ({peer.id:x}), which an upgrade to etcd 3.6 "
@@ -165,11 +165,7 @@ def _shutdown(survey: Survey) -> Iterator[Finding]:
 
 
 def _backup(survey: Survey, ids: set[int]) -> Finding:
-    dbs = [
-        (snapshot.readable_db, snapshot.found)
-        for snapshot in survey.snapshots
-        if snapshot.readable_db and snapshot.readable_db.sound
-    ]
+    dbs = [(snapshot.sound_db, snapshot.found) for snapshot in survey.snapshots if snapshot.sound_db]
     backups = [(db, discovered) for db, discovered in dbs if ids & {peer.id for peer in db.peers}]
     if not backups:
         return _of_cluster(

@@ -9,13 +9,13 @@ from requorum.kubernetes.aftercare import REGISTRY
 from requorum.kubernetes.kubectl import ADMIN, Kubectl, candidates
 from requorum.kubernetes.objects import Object
 from requorum.proof import prove
-from requorum.proof.prove import Asked
+from requorum.survey.member.endpoint import Endpoint
 
 SYSTEM = "kube-system"
 ENCRYPTED = b"k8s:enc:"
 
 
-def kubectl_for(member: Asked, kubeconfig: str, hosts: Sequence[Connection]) -> Kubectl | None:
+def kubectl_for(member: Endpoint, kubeconfig: str, hosts: Sequence[Connection]) -> Kubectl | None:
     """Return the first kubectl that sees the same kube-system namespace as the one stored in etcd.
 
     The namespace is matched by UID, or by revision if it is encrypted at rest. Return None if etcd has no Kubernetes

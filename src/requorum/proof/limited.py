@@ -82,7 +82,7 @@ def _state(member: Endpoint) -> _State:
         raise RequorumError(f"{member.name}: {evidence.live.unknown}")
     if not evidence.live.leader or not evidence.live.cluster_id:
         raise RequorumError(f"{member.name} has no leader, or its cluster ID cannot be read")
-    return evidence.live, evidence.readable_db if evidence.readable_db else None
+    return evidence.live, evidence.readable_db
 
 
 def _row(member: Endpoint, status: LiveEvidence, db: DbEvidence | None) -> Row:

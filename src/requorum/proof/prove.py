@@ -95,7 +95,12 @@ Dead = Callable[[MemberConfig], str]
 
 
 def prove(
-    members: Sequence[Asked], least_revision: int, exit_reason: Dead, *, quiet: bool = True, later: Collection[int] = ()
+    members: Sequence[Endpoint],
+    least_revision: int,
+    exit_reason: Dead,
+    *,
+    quiet: bool = True,
+    later: Collection[int] = (),
 ) -> Proof:
     """Wait until every member is healthy, then :func:`compare` them. Raises RequorumError at the first problem."""
     parallel_map(lambda member: wait_healthy(member, exit_reason), members)
@@ -103,7 +108,7 @@ def prove(
 
 
 def compare(
-    members: Sequence[Asked],
+    members: Sequence[Endpoint],
     least_revision: int = 0,
     *,
     quiet: bool = False,
@@ -158,7 +163,7 @@ def compare(
     )
 
 
-def without_closed_learners(members: Sequence[Asked]) -> list[Asked]:
+def without_closed_learners(members: Sequence[Endpoint]) -> list[Endpoint]:
     """Return the members, except learners whose status requires a password. Learners do not accept password logins."""
     return [
         member
@@ -167,7 +172,7 @@ def without_closed_learners(members: Sequence[Asked]) -> list[Asked]:
     ]
 
 
-def _is_closed_learner(member: Asked) -> bool:
+def _is_closed_learner(member: Endpoint) -> bool:
     if member.host.credentials and member.host.credentials.password:
         try:
             _status(member, log_in=False)
@@ -176,7 +181,7 @@ def _is_closed_learner(member: Asked) -> bool:
     return False
 
 
-def unequal(members: Sequence[Asked], why: str) -> Proof:
+def unequal(members: Sequence[Endpoint], why: str) -> Proof:
     """Return a result without a hash that reports differing data as a warning, for runs that cannot be rolled back."""
     statuses = parallel_map(_status, members)
     rows = tuple(_row(member, status) for member, status in zip(members, statuses, strict=True))
@@ -194,7 +199,7 @@ def unequal(members: Sequence[Asked], why: str) -> Proof:
     )
 
 
-def ask(member: Asked, words: Sequence[str], seconds: float = CALL_SECONDS, *, log_in: bool = True) -> Any:
+def ask(member: Endpoint, words: Sequence[str], seconds: float = CALL_SECONDS, *, log_in: bool = True) -> Any:
     """Run etcdctl against a member and return its parsed JSON output. Raises RequorumError on failure."""
     try:
         return member.json(words, seconds, log_in=log_in)
@@ -202,7 +207,7 @@ def ask(member: Asked, words: Sequence[str], seconds: float = CALL_SECONDS, *, l
         raise RequorumError(f"the request to {member.name} failed: {commands.last_line(err.detail) or err}") from err
 
 
-def tell(member: Asked, *words: str, seconds: float = CALL_SECONDS, hint: str = "") -> str:
+def tell(member: Endpoint, *words: str, seconds: float = CALL_SECONDS, hint: str = "") -> str:
     """Run etcdctl against a member and return its text output. Raises RequorumError on failure."""
     try:
         return member.text(words, seconds)
@@ -211,7 +216,7 @@ def tell(member: Asked, *words: str, seconds: float = CALL_SECONDS, hint: str = 
         raise RequorumError(f"{member.name}: etcdctl {shellwords.join(words)}: {detail}", hint=hint) from err
 
 
-def _status(member: Asked, *, log_in: bool = True) -> dict[str, Any]:
+def _status(member: Endpoint, *, log_in: bool = True) -> dict[str, Any]:
     response = ask(member, ["endpoint", "status"], log_in=log_in)
     try:
         status: dict[str, Any] = response[0]["Status"]
@@ -221,7 +226,7 @@ def _status(member: Asked, *, log_in: bool = True) -> dict[str, Any]:
     return status
 
 
-def hash_at(member: Asked, revision: int, size: int, *, as_newest: bool = False) -> tuple[int, int]:
+def hash_at(member: Endpoint, revision: int, size: int, *, as_newest: bool = False) -> tuple[int, int]:
     """Return the member's hash at ``revision`` and its compact revision.
 
     etcd reads the whole db for this, so the db's ``size`` in bytes determines the timeout.
@@ -240,7 +245,7 @@ def hash_at(member: Asked, revision: int, size: int, *, as_newest: bool = False)
         raise RequorumError(f"{member.name}: cannot parse the hashkv response: {response!r}") from err
 
 
-def wait_healthy(member: Asked, exit_reason: Dead, seconds: float = HEALTH_SECONDS) -> None:
+def wait_healthy(member: Endpoint, exit_reason: Dead, seconds: float = HEALTH_SECONDS) -> None:
     """Wait until the member serves a linearizable read. A learner cannot serve one, so it only needs a leader.
 
     Raises NotHealthy after ``seconds``, or RequorumError as soon as the member's process has exited.
@@ -265,7 +270,7 @@ def wait_healthy(member: Asked, exit_reason: Dead, seconds: float = HEALTH_SECON
         time.sleep(0.3 if not host.has_python else 0.1)
 
 
-def _serves_all_the_same(member: Asked) -> bool:
+def _serves_all_the_same(member: Endpoint) -> bool:
     """Return whether the member is serving even though its /health endpoint reports a failure.
 
     A learner always fails /health, which does a linearizable read. In tests, etcd 3.5.1 also fails it if two alarms of
@@ -285,7 +290,7 @@ def _serves_all_the_same(member: Asked) -> bool:
     return False
 
 
-def _settled(members: Sequence[Asked], *, quiet: bool) -> list[dict[str, Any]]:
+def _settled(members: Sequence[Endpoint], *, quiet: bool) -> list[dict[str, Any]]:
     """Wait until the members agree on a leader and, if ``quiet``, on the revision. Return their statuses."""
     deadline = time.monotonic() + SETTLE_SECONDS
     while True:
@@ -306,12 +311,12 @@ def _settled(members: Sequence[Asked], *, quiet: bool) -> list[dict[str, Any]]:
         time.sleep(0.1)
 
 
-def row_of(member: Asked) -> Row:
+def row_of(member: Endpoint) -> Row:
     """Query the member and return its current status."""
     return _row(member, _status(member))
 
 
-def _row(member: Asked, status: dict[str, Any]) -> Row:
+def _row(member: Endpoint, status: dict[str, Any]) -> Row:
     header = status["header"]
     return Row(
         member=member.name,
@@ -330,7 +335,7 @@ def _row(member: Asked, status: dict[str, Any]) -> Row:
     )
 
 
-def _listed(member: Asked, status: dict[str, Any]) -> tuple[Peer, ...] | None:
+def _listed(member: Endpoint, status: dict[str, Any]) -> tuple[Peer, ...] | None:
     """Return the member list as this member sees it, or None for a learner, which does not serve that request."""
     if status.get("isLearner"):
         return None
@@ -341,7 +346,7 @@ def _listed(member: Asked, status: dict[str, Any]) -> tuple[Peer, ...] | None:
 
 
 def _come_to_one(
-    members: Sequence[Asked], initial: list[dict[str, Any]]
+    members: Sequence[Endpoint], initial: list[dict[str, Any]]
 ) -> tuple[list[dict[str, Any]], tuple[Reason, ...]]:
     """Wait until every member reaches the highest revision in the ``initial`` statuses, while clients keep writing.
 
@@ -388,7 +393,7 @@ def _come_to_one(
         statuses = parallel_map(_status, members)
 
 
-def _equal_hash(members: Sequence[Asked], revision: int, size: int, *, as_newest: bool) -> tuple[str, int]:
+def _equal_hash(members: Sequence[Endpoint], revision: int, size: int, *, as_newest: bool) -> tuple[str, int]:
     """Return the hash at ``revision`` and the compact revision that all members share.
 
     This waits for the compact revisions to converge. If the hashes then differ, it raises DataMismatch at once.

@@ -3,7 +3,7 @@
 from collections.abc import Iterator, Sequence
 from typing import Literal
 
-from requorum.evidence.model import DbEvidence, HostEvidence, MemberEvidence, Survey, Unknown
+from requorum.evidence.model import HostEvidence, MemberEvidence, Survey, Unknown
 from requorum.proof.access import Problem
 from requorum.survey.member.endpoint import CREDENTIALS_HINT
 from requorum.verdict import model
@@ -92,7 +92,7 @@ def _programs(survey: Survey, member: MemberEvidence, *, brought: bool) -> Itera
         return
     fault = ""
     if member.known_deployment.image:
-        only_in_image = isinstance(member.tools, Unknown) or member.tools.in_container
+        only_in_image = member.binaries is None or member.binaries.in_container
         if only_in_image and member.known_deployment.sealed_by and not brought:
             fault = "the etcd binaries cannot be extracted from the image with this container runtime"
     elif isinstance(member.tools, Unknown) and not brought:
@@ -142,7 +142,7 @@ def holes(survey: Survey, verdict: Verdict, powered_off: Sequence[str]) -> Itera
         ("powered-off", "warning", f"not checked: {', '.join(powered_off)}" if powered_off else ""),
     ]
     for snapshot in survey.snapshots:
-        if not snapshot.found and not (isinstance(snapshot.db, DbEvidence) and snapshot.db.sound):
+        if not snapshot.found and not snapshot.sound_db:
             reason = snapshot.db.unknown if isinstance(snapshot.db, Unknown) else "the file is damaged"
             results.append(("backup", "warning", f"backup {snapshot.path} is unusable: {reason}"))
     yield from (
@@ -175,10 +175,10 @@ def _since_backup(survey: Survey) -> str:
     if any(host.address.local and host.name in hosts for host in survey.hosts):
         hosts.add("")  # the operator's machine is also a member's host
     backups = [
-        snapshot.readable_db
+        snapshot.sound_db
         for snapshot in survey.snapshots
-        if snapshot.readable_db and snapshot.readable_db.sound and not snapshot.found and snapshot.host not in hosts
-        if ids & {peer.id for peer in snapshot.readable_db.peers}
+        if snapshot.sound_db and not snapshot.found and snapshot.host not in hosts
+        if ids & {peer.id for peer in snapshot.sound_db.peers}
     ]
     if not backups:
         return (

@@ -5,7 +5,7 @@ certificate.
 import re
 from pathlib import PurePosixPath
 
-from requorum.evidence.model import MemberConfig, MemberEvidence
+from requorum.evidence.model import MemberEvidence
 
 KUBEADM = "run `kubeadm certs renew all`, then restart the control-plane pods"
 ETCD = "run `kubeadm certs renew all`, or run Kubespray's cluster.yml with `-e force_etcd_cert_refresh=true`"
@@ -35,6 +35,6 @@ def for_kubernetes(path: str) -> str:
 
 def for_etcd(path: str, member: MemberEvidence) -> str:
     """Return renewal advice for one of an etcd member's certificates."""
-    config = member.config
-    is_ca = isinstance(config, MemberConfig) and path in (config.ca, config.peer and config.peer.ca)
+    config = member.known_config
+    is_ca = config is not None and path in (config.ca, config.peer and config.peer.ca)
     return AUTHORITY if is_ca or for_kubernetes(path) is AUTHORITY else ETCD

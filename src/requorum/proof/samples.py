@@ -54,7 +54,7 @@ def of(host: Connection, member: MemberEvidence, db_in_use: int) -> History:
     if member.status is None or member.known_deployment is None:
         return History()
     try:
-        wall, awake, asleep = (0.0, 0.0, 0.0) if not host.has_python else host.call(net.clocks)
+        wall, awake, asleep = host.call(net.clocks) if host.has_python else (0.0, 0.0, 0.0)
         boot, server_logs = (
             machine.boot_id(host),
             kinds.of(member.known_deployment).own_log(host, member.known_deployment, LINES),
