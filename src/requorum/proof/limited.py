@@ -1,11 +1,11 @@
 """Verify a started cluster without etcd's root role. This checks the leader, IDs and revisions, but not hashes."""
 
-import time
 from collections.abc import Sequence
 
 from requorum.errors import RequorumError
 from requorum.evidence.model import DbEvidence, LiveEvidence, Unknown
 from requorum.hosts.parallel import parallel_map
+from requorum.polling import attempts
 from requorum.proof import prove, same_cluster
 from requorum.proof.prove import Proof, Row
 from requorum.reasons import Reason, add_warnings
@@ -51,20 +51,19 @@ def _caught_up(members: Sequence[Endpoint], min_revision: int) -> list[_State]:
 
     The target is fixed, because clients may be writing. It is never below ``min_revision``.
     """
-    deadline, target = time.monotonic() + prove.SETTLE_SECONDS, 0
-    while True:
+    target = 0
+    for _ in attempts(prove.SETTLE_SECONDS, 0.3):
         try:
             states = parallel_map(_state, members)
             target = target or max(min_revision, *(status.revision for status, _ in states))
             for member, (status, _) in zip(members, states, strict=True):
                 if status.revision < target:
                     raise RequorumError(f"{member.name} is at revision {status.revision}, expected at least {target}")
-        except RequorumError:
-            if time.monotonic() > deadline:
-                raise
-            time.sleep(0.3)
+        except RequorumError as err:
+            failure = err
         else:
             return states
+    raise failure
 
 
 def _state(member: Endpoint) -> _State:

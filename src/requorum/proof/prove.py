@@ -20,6 +20,7 @@ from requorum.evidence.model import Peer, Unknown
 from requorum.hosts.parallel import parallel_map
 from requorum.hosts.system import commands, net
 from requorum.hosts.timeouts import seconds_for
+from requorum.polling import attempts
 from requorum.proof import alarms, same_cluster
 from requorum.reasons import Reason, add_warnings, with_warnings
 from requorum.survey.member import endpoint, health
@@ -251,23 +252,20 @@ def wait_healthy(member: Endpoint, exit_reason: Dead, seconds: float = HEALTH_SE
     Raises NotHealthy after ``seconds``, or RequorumError as soon as the member's process has exited.
     """
     started = time.monotonic()
-    deadline = started + seconds
     config, host = member.config, member.host
-    while True:
+    for _ in attempts(seconds, 0.1 if host.has_python else 0.3):
         probe = health.check(host, config, lambda: member.tools)
-        if not probe.serving and time.monotonic() > started + GRACE_SECONDS and (why := exit_reason(config)):
+        if not probe.serving and time.monotonic() > started + GRACE_SECONDS and (cause := exit_reason(config)):
             raise RequorumError(
-                f"{member.name} is not running: {why}", hint="check the member's server log, then resume the run"
+                f"{member.name} is not running: {cause}", hint="check the member's server log, then resume the run"
             )
         reason = probe.reason or health.read_fault(member)
         if not reason or (host.call(net.answers, config.endpoint) and _serves_all_the_same(member)):
             return
-        if time.monotonic() > deadline:
-            raise NotHealthy(
-                f"{member.name} ({config.endpoint}) is not healthy after {seconds:.0f} s: {reason}",
-                hint="check the member's server log, then continue with the command shown below",
-            )
-        time.sleep(0.3 if not host.has_python else 0.1)
+    raise NotHealthy(
+        f"{member.name} ({config.endpoint}) is not healthy after {seconds:.0f} s: {reason}",
+        hint="check the member's server log, then continue with the command shown below",
+    )
 
 
 def _serves_all_the_same(member: Endpoint) -> bool:
@@ -292,23 +290,17 @@ def _serves_all_the_same(member: Endpoint) -> bool:
 
 def _settled(members: Sequence[Endpoint], *, quiet: bool) -> list[dict[str, Any]]:
     """Wait until the members agree on a leader and, if ``quiet``, on the revision. Return their statuses."""
-    deadline = time.monotonic() + SETTLE_SECONDS
-    while True:
+    for _ in attempts(SETTLE_SECONDS, 0.1):
         statuses = parallel_map(_status, members)
         same_cluster.different(members, statuses)
         revisions = {int(status["header"]["revision"]) for status in statuses}
         leaders = {int(status.get("leader", 0)) for status in statuses}
         if (len(revisions) == 1 or not quiet) and len(leaders) == 1 and 0 not in leaders:
             return statuses
-        if time.monotonic() > deadline:
-            details = ", ".join(
-                f"{member.name} {int(status['header']['revision'])}"
-                for member, status in zip(members, statuses, strict=True)
-            )
-            raise RequorumError(
-                f"timed out waiting for the members to agree on a revision and a leader (revisions: {details})"
-            )
-        time.sleep(0.1)
+    details = ", ".join(
+        f"{member.name} {int(status['header']['revision'])}" for member, status in zip(members, statuses, strict=True)
+    )
+    raise RequorumError(f"timed out waiting for the members to agree on a revision and a leader (revisions: {details})")
 
 
 def row_of(member: Endpoint) -> Row:
@@ -355,9 +347,9 @@ def _come_to_one(
     """
     furthest = max(initial, key=lambda status: int(status["header"]["revision"]))
     target, entry = int(furthest["header"]["revision"]), int(furthest.get("raftAppliedIndex", 0))
-    deadline, mismatches = time.monotonic() + SETTLE_SECONDS, {member.name: 0 for member in members}
-    statuses = initial
-    while True:
+    mismatches = {member.name: 0 for member in members}
+    for poll, _ in enumerate(attempts(SETTLE_SECONDS, 0.3)):
+        statuses = parallel_map(_status, members) if poll else initial
         lagging = [
             (member, status)
             for member, status in zip(members, statuses, strict=True)
@@ -379,18 +371,14 @@ def _come_to_one(
                     f"revision {target} by entry {entry} (revisions: {details})",
                     hint=KEEP,
                 )
-        if time.monotonic() > deadline:
-            return statuses, tuple(
-                Reason(
-                    code="member-behind",
-                    subject=member.name,
-                    text=f"{member.name} is lagging: it has applied entry "
-                    f"{int(status.get('raftAppliedIndex', 0))} of {entry}",
-                )
-                for member, status in lagging
-            )
-        time.sleep(0.3)
-        statuses = parallel_map(_status, members)
+    return statuses, tuple(
+        Reason(
+            code="member-behind",
+            subject=member.name,
+            text=f"{member.name} is lagging: it has applied entry {int(status.get('raftAppliedIndex', 0))} of {entry}",
+        )
+        for member, status in lagging
+    )
 
 
 def _equal_hash(members: Sequence[Endpoint], revision: int, size: int, *, as_newest: bool) -> tuple[str, int]:
@@ -398,23 +386,20 @@ def _equal_hash(members: Sequence[Endpoint], revision: int, size: int, *, as_new
 
     This waits for the compact revisions to converge. If the hashes then differ, it raises DataMismatch at once.
     """
-    deadline = time.monotonic() + SETTLE_SECONDS
-    while True:
+    for _ in attempts(SETTLE_SECONDS, 0.2):
         try:
             responses = parallel_map(partial(hash_at, revision=revision, size=size, as_newest=as_newest), members)
         except RequorumError as err:
             if as_newest or output.COMPACTED not in err.message:
                 raise
-            continue
-        finally:
-            as_newest = True
+            responses = parallel_map(partial(hash_at, revision=revision, size=size, as_newest=True), members)
+        as_newest = True
         hashes = {member.name: response for member, response in zip(members, responses, strict=True)}
         if len({compacted for _, compacted in hashes.values()}) == 1:
             break
-        if time.monotonic() > deadline:
-            details = ", ".join(f"{name} {compacted}" for name, (_, compacted) in hashes.items())
-            raise RequorumError(f"timed out waiting for the members to reach the same compact revision: {details}")
-        time.sleep(0.2)
+    else:
+        details = ", ".join(f"{name} {compacted}" for name, (_, compacted) in hashes.items())
+        raise RequorumError(f"timed out waiting for the members to reach the same compact revision: {details}")
     digests = {digest for digest, _ in hashes.values()}
     if len(digests) > 1:
         details = ", ".join(f"{name} {digest:x}" for name, (digest, _) in hashes.items())

@@ -6,11 +6,12 @@ import os
 import signal
 import subprocess
 import sys
-import time
 from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
+
+from requorum.polling import attempts
 
 COMMAND_SECONDS = 300.0
 
@@ -67,17 +68,14 @@ class Driver:
         argv = self._argv([*words, "-o", "json"])
         with (self.root / "requorum.log").open("ab") as log:
             child = subprocess.Popen(argv, stdin=subprocess.DEVNULL, stdout=log, stderr=log, env=self._env())
-        deadline = time.monotonic() + COMMAND_SECONDS
         try:
-            while True:
+            for _ in attempts(COMMAND_SECONDS, 0.001):
                 for journal in self.state.glob("runs/*/journal.jsonl"):
                     if f"-{kind}/".encode() in journal.read_bytes():
                         return journal.parent.name
                 if child.poll() is not None:
                     raise WrongEnd(f"requorum exited with code {child.returncode} before it could be killed")
-                if time.monotonic() > deadline:
-                    raise WrongEnd(f"timed out waiting for requorum to reach step '{kind}'")
-                time.sleep(0.001)
+            raise WrongEnd(f"timed out waiting for requorum to reach step '{kind}'")
         finally:
             with contextlib.suppress(ProcessLookupError):
                 child.send_signal(signal.SIGKILL)

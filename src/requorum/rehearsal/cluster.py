@@ -14,6 +14,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from requorum.etcd import output
+from requorum.polling import attempts
 from requorum.rehearsal.gateway import Gateway, NoAnswer
 
 START_SECONDS = 60.0
@@ -157,20 +158,19 @@ def start(members: Sequence[Member], etcd_dir: Path) -> list["subprocess.Popen[b
 
 def wait_ready(member: Member, deadline: float) -> None:
     """Wait until the member serves a read, or rejects it as a learner. ``deadline`` is a ``time.monotonic()`` value."""
-    while True:
+    for _ in attempts(deadline - time.monotonic(), 0.05):
         gateway = Gateway(member.client_url)
         try:
             gateway.call("/v3/kv/range", {"key": "Lw=="})
         except NoAnswer as err:
             if output.NOT_FOR_LEARNER in str(err):
                 return
-            if time.monotonic() > deadline:
-                raise TimeoutError(f"{member.name} is not responding: {err}") from err
-            time.sleep(0.05)
+            failure = err
         else:
             return
         finally:
             gateway.close()
+    raise TimeoutError(f"{member.name} is not responding: {failure}") from failure
 
 
 def kill_at_once(running: Sequence["subprocess.Popen[bytes]"]) -> None:
@@ -187,10 +187,11 @@ def end_all_below(root: Path) -> int:
     Members that requorum started are not children of the rehearsal, so they must be found by path. The scan repeats
     until none is left, because one may have just spawned another, and ports are freed only on exit.
     """
-    path_prefix, signals_sent, deadline = os.fsencode(root) + b"/", 0, time.monotonic() + END_SECONDS
-    while (count := _kill_all(path_prefix)) and time.monotonic() < deadline:
+    signals_sent = 0
+    for _ in attempts(END_SECONDS, 0.02):
+        if not (count := _kill_all(os.fsencode(root) + b"/")):
+            break
         signals_sent += count
-        time.sleep(0.02)
     return signals_sent
 
 

@@ -7,6 +7,7 @@ from pathlib import Path
 from subprocess import Popen
 
 from requorum.etcd import output
+from requorum.polling import attempts
 from requorum.rehearsal import cluster
 from requorum.rehearsal.cluster import Member
 from requorum.rehearsal.gateway import Gateway, NoAnswer
@@ -16,8 +17,7 @@ SECONDS = 30.0
 
 def leader(members: Sequence[Member]) -> int:
     """Wait for a leader and return its position in ``members``. Raises TimeoutError if none is elected in time."""
-    deadline = time.monotonic() + SECONDS
-    while time.monotonic() < deadline:
+    for _ in attempts(SECONDS, 0.05):
         for position, member in enumerate(members):
             gateway = Gateway(member.client_url, timeout=1)
             try:
@@ -28,7 +28,6 @@ def leader(members: Sequence[Member]) -> int:
                 gateway.close()
             if status.get("leader") and status["leader"] == status["header"]["member_id"]:
                 return position
-        time.sleep(0.05)
     raise TimeoutError("timed out waiting for a leader")
 
 
@@ -63,16 +62,16 @@ def add_member(members: Sequence[Member], new: Member, *, learner: bool = False)
 
     The request is retried, because etcd rejects it until all members have been connected for 5 seconds.
     """
-    deadline = time.monotonic() + SECONDS
-    while True:
+    for _ in attempts(SECONDS, 0.2):
         gateway = Gateway(members[0].client_url, timeout=SECONDS)
         try:
             gateway.call("/v3/cluster/member/add", {"peerURLs": [new.peer_url], "isLearner": learner})
         except NoAnswer as err:
-            if output.UNHEALTHY_CLUSTER not in str(err) or time.monotonic() > deadline:
+            if output.UNHEALTHY_CLUSTER not in str(err):
                 raise
-            time.sleep(0.2)
+            failure = err
         else:
             return
         finally:
             gateway.close()
+    raise failure

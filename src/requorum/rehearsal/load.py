@@ -12,6 +12,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Any
 
+from requorum.polling import attempts
 from requorum.rehearsal.gateway import Gateway, NoAnswer, b64
 
 PUT, DELETE, REJECTED = "put", "delete", "rejected"
@@ -106,28 +107,28 @@ class Load:
 
     def wait_for(self, count: int, seconds: float, tell: Callable[[str], object] = str) -> None:
         """Wait until ``count`` writes are acknowledged, reporting progress. Raises TimeoutError after ``seconds``."""
-        deadline = time.monotonic() + seconds
-        while self.acknowledged < count:
+        for _ in attempts(seconds, 0.01):
+            if self.acknowledged >= count:
+                return
             tell(f"{self.writers} writers: {self.acknowledged} of {count} writes acknowledged")
-            if time.monotonic() > deadline:
-                raise TimeoutError(f"only {self.acknowledged} of {count} writes were acknowledged in {seconds:.0f} s")
-            time.sleep(0.01)
+        raise TimeoutError(f"only {self.acknowledged} of {count} writes were acknowledged in {seconds:.0f} s")
 
     def wait_for_each(self, seconds: float, tell: Callable[[str], object] = str) -> None:
         """Wait until each active writer gets one more acknowledgment. Raises TimeoutError after ``seconds``.
 
         After a leader change, requests that were forwarded to the old leader hang for 7 seconds.
         """
-        deadline, before = time.monotonic() + seconds, list(self._acknowledged)
-        while waiting := [
-            number
-            for number, thread in enumerate(self._threads)
-            if thread.is_alive() and self._acknowledged[number] == before[number]
-        ]:
+        before = list(self._acknowledged)
+        for _ in attempts(seconds, 0.01):
+            waiting = [
+                number
+                for number, thread in enumerate(self._threads)
+                if thread.is_alive() and self._acknowledged[number] == before[number]
+            ]
+            if not waiting:
+                return
             tell(f"{len(waiting)} of {self.writers} writers are waiting for a response")
-            if time.monotonic() > deadline:
-                raise TimeoutError(f"{len(waiting)} writers got no response in {seconds:.0f} s")
-            time.sleep(0.01)
+        raise TimeoutError(f"{len(waiting)} writers got no response in {seconds:.0f} s")
 
     def stop(self) -> None:
         """Stop the writers, waiting for each one's current request to finish or fail."""
