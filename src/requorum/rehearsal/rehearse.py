@@ -1,6 +1,5 @@
 """Run one scenario: load a cluster, kill it, damage its disks, recover it with requorum and audit the result."""
 
-import re
 import shutil
 import subprocess
 import tempfile
@@ -30,7 +29,6 @@ ATTEMPTS = 3
 """The maximum number of attempts to set up a scenario. Only an inconclusive setup is retried, never a failed recovery."""
 
 DONE, WITH_WARNINGS = 0, 3
-_NOT_STARTED = re.compile(r"not started as is: ([^\"]*)")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -171,7 +169,11 @@ def _save_snapshot(context: Stage) -> Path:
 
 def _play(context: Stage, scenario: Scenario, seed: int) -> Result:
     start_time = time.monotonic()
-    report = _recover(context, scenario)
+    options = ["-i", str(context.driver.inventory)]
+    if context.snapshot:
+        options += ["--snapshot", str(context.snapshot)]
+    plan = context.driver.json("plan", *options)
+    report = _recover(context, scenario, options, plan["cluster"])
     downtime = time.monotonic() - start_time
     context.tell("recovered; auditing every acknowledged write on every member")
     started = {row["member"] for row in report["proof"]["rows"]}
@@ -179,7 +181,7 @@ def _play(context: Stage, scenario: Scenario, seed: int) -> Result:
         context.load.operations,
         {member.name: member.client_url for member in context.members if member.name in started},
     )
-    problems = [*audited.wrong, *_unchanged(context, report), *_as_expected(context, scenario, report, audited)]
+    problems = [*audited.wrong, *_unchanged(context, report), *_as_expected(context, scenario, plan, report, audited)]
     predicted = report["predicted_lost_max"]
     return Result(
         name=scenario.name,
@@ -201,13 +203,9 @@ def _play(context: Stage, scenario: Scenario, seed: int) -> Result:
     )
 
 
-def _recover(context: Stage, scenario: Scenario) -> dict[str, Any]:
+def _recover(context: Stage, scenario: Scenario, options: list[str], cluster_name: str) -> dict[str, Any]:
     """Recover the cluster, killing or rolling back the run if the scenario requires it. Return the final report."""
-    options = ["-i", str(context.driver.inventory)]
-    if context.snapshot:
-        options += ["--snapshot", str(context.snapshot)]
-    name = context.driver.json("plan", *options)["cluster"]
-    confirmation = ["--yes", "--confirm", name]
+    confirmation = ["--yes", "--confirm", cluster_name]
     codes = (DONE, WITH_WARNINGS)
     if scenario.course == "killed":
         step = context.rng.choice(["restore-beside", "set-aside", "move-in", "configure", "start"])
@@ -245,7 +243,9 @@ def _unchanged(context: Stage, report: dict[str, Any]) -> list[str]:
     return problems
 
 
-def _as_expected(context: Stage, scenario: Scenario, report: dict[str, Any], audited: Audit) -> list[str]:
+def _as_expected(
+    context: Stage, scenario: Scenario, plan: dict[str, Any], report: dict[str, Any], audited: Audit
+) -> list[str]:
     problems = []
     predicted = report["predicted_lost_max"]
     if predicted is None and not (scenario.snapshot or scenario.blind):
@@ -266,6 +266,6 @@ def _as_expected(context: Stage, scenario: Scenario, report: dict[str, Any], aud
         version = binaries.version_of([context.etcd_dir / "etcd", "--version"])
         # Some etcd versions save the consistent index too early, so even a plain power cut can require a rebuild.
         if not (report["verdict"] == "rebuild" and versions.may_save_index_early(version)):
-            reason = next(iter(_NOT_STARTED.findall((context.root / "requorum.log").read_text())), "")
+            reason = next(iter(plan["proof"]), "")
             problems.append(f"the verdict was {report['verdict']!r}, expected {scenario.verdict!r} ({reason})")
     return problems

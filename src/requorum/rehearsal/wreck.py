@@ -12,6 +12,7 @@ from requorum.etcdfiles import datadir
 from requorum.etcdfiles.mvcc import dbfile
 from requorum.etcdfiles.wal import scan, waldir
 from requorum.rehearsal.cluster import Member
+from requorum.rehearsal.damage import flip_bit
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -37,11 +38,7 @@ def flip_entry(member: Member, index: int, rng: Random) -> bool:
         if record.type != scan.ENTRY or waldir.entry_index(record.data) != index:
             continue
         offset = record.end - len(record.data) // 2 - 8 - rng.randrange(min(8, max(len(record.data) // 4, 1)))
-        with Path(record.path).open("r+b") as file:
-            file.seek(offset)
-            byte = file.read(1)[0]
-            file.seek(offset)
-            file.write(bytes([byte ^ 1 << rng.randrange(8)]))
+        flip_bit(record.path, offset, rng)
         return waldir.read_log(layout.wal_dir).unreadable == (index,)
     return False
 
