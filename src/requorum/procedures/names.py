@@ -47,9 +47,7 @@ class Node:
         return next(iter(self.members), f"{self.ids[0]:x}" if self.ids else self.host)
 
     def is_called(self, name: str) -> bool:
-        """Return whether ``name`` refers to this node. An ID may be uppercase, start with ``0x`` or be padded to 16
-        digits.
-        """
+        """Return whether ``name`` refers to this node. An ID may be uppercase, zero-padded or prefixed with ``0x``."""
         digits = name.lower().removeprefix("0x")
         padded = {f"{peer_id:016x}" for peer_id in self.ids} | {f"{peer_id:x}" for peer_id in self.ids}
         return name in self.names or digits in padded

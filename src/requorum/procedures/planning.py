@@ -4,12 +4,7 @@ from collections.abc import Sequence
 
 from requorum.errors import Refused
 from requorum.etcd.versions import minor_of
-from requorum.evidence.model import (
-    Binaries,
-    MemberEvidence,
-    Survey,
-    Unknown,
-)
+from requorum.evidence.model import Binaries, MemberEvidence, Survey, Unknown
 from requorum.procedures import authentication
 from requorum.procedures.model import Plan, PlanHost, PlanMember
 from requorum.reasons import Reason, with_warnings

@@ -4,13 +4,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import replace
 
 from requorum.etcd.versions import numbers
-from requorum.evidence.model import (
-    Deployment,
-    MemberEvidence,
-    Survey,
-    Unknown,
-    held_by,
-)
+from requorum.evidence.model import Deployment, MemberEvidence, Survey, Unknown, held_by
 from requorum.procedures import authentication, gates, names, rejoining
 from requorum.procedures.model import Plan, PlanMember
 from requorum.procedures.outlines import REBUILD as REBUILD

@@ -8,12 +8,7 @@ from dataclasses import replace
 
 from requorum.errors import Refused, UsageError
 from requorum.evidence.majority import not_compared
-from requorum.evidence.model import (
-    MemberEvidence,
-    Peer,
-    Survey,
-    Unknown,
-)
+from requorum.evidence.model import MemberEvidence, Peer, Survey, Unknown
 from requorum.procedures import ahead, gates, names
 from requorum.procedures.model import Plan, PlanMember
 from requorum.procedures.outlines import Outline, all_members, bring, with_images, with_phases
@@ -143,7 +138,7 @@ def _removal(plan: Plan, name: str, old: Peer | None, listed: Sequence[Peer]) ->
     join_hint = (
         f"run `kubectl delete node {quote(name)}`; on {plan.speaker.host}, run `kubeadm token create --print-join-command "
         "--certificate-key $(kubeadm init phase upload-certs --upload-certs | tail -1)`; "
-        "then run the printed join command on the new host"
+        "then run the printed `kubeadm join` command on the new host"
     )
     if old is None:
         raise Refused(

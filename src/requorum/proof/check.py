@@ -21,10 +21,7 @@ QUOTA_WARNING = 0.8
 COPIES = 3
 """The number of db copies that a recovery needs space for: the temporary etcd's, the snapshot and the restored db."""
 SET_CLOCK = " (run `chronyc tracking` to diagnose the clock, or `chronyc makestep` to set it)"
-_OF_PROOF: dict[WarningCode, FindingCode] = {
-    "member-behind": "member-behind",
-    "peer-url-changed": "peer-url-changed",
-}
+_OF_PROOF: dict[WarningCode, FindingCode] = {"member-behind": "member-behind", "peer-url-changed": "peer-url-changed"}
 """The finding code for each warning code that comparing the running members can produce."""
 NEW = (
     "initial-cluster-state is 'new', so a member whose data dir is wiped or not mounted may bootstrap an empty "

@@ -1,6 +1,4 @@
-"""Advice on renewing each kind of certificate. ``kubeadm certs renew all`` covers neither CAs nor kubelet's
-certificate.
-"""
+"""Renewal advice for each kind of certificate. ``kubeadm certs renew all`` skips CAs and kubelet's certificate."""
 
 import re
 from pathlib import PurePosixPath

@@ -65,9 +65,7 @@ def audit(operations: Sequence[Operation], members: Mapping[str, str], context: 
 
 
 def _final_state(operations: Sequence[Operation], state: Mapping[str, Stored]) -> tuple[set[Operation], list[str], int]:
-    """Check a member's final state. Return the lost writes, the violations and the count of unacknowledged writes
-    found.
-    """
+    """Return the lost writes, the violations and the number of unacknowledged writes in a member's final state."""
     acknowledged: dict[str, list[Operation]] = defaultdict(list)
     unacknowledged: dict[str, list[Operation]] = defaultdict(list)
     for operation in operations:

@@ -40,9 +40,7 @@ class Driver:
         return {**os.environ, "PYTHONPATH": path, "REQUORUM_STATE_DIR": str(self.state), "NO_COLOR": "1"}
 
     def json(self, *words: str, codes: Sequence[int] = (0,)) -> dict[str, Any]:
-        """Run a command with ``-o json`` and parse its output. Raises UnexpectedResult if the exit code is not in
-        ``codes``.
-        """
+        """Run a command and return its JSON output. Raises UnexpectedResult if its exit code is not in ``codes``."""
         argv = self._argv([*words, "-o", "json"])
         process = subprocess.run(
             argv,
