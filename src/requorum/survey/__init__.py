@@ -1,1 +1,1 @@
-"""The evidence of every member and of every backup, gathered read-only."""
+"""Collect evidence about every member and snapshot, without changing anything."""

@@ -1,4 +1,4 @@
-"""The survey: every host, member and snapshot read at once, none of them changed."""
+"""Survey every host, member and snapshot in parallel, without changing anything."""
 
 import dataclasses
 import datetime
@@ -53,11 +53,11 @@ MAX_PARALLEL_READS = 40
 shell_fallback.register()
 
 SERVICES = ("kube-apiserver.service", "kube-controller-manager.service", "kube-scheduler.service", "kubelet.service")
-"""What is stopped before etcd, in this order, and comes back in reverse."""
+"""The units that are stopped before etcd, in this order. They are started in reverse order."""
 
 
 KEY = secrets.token_bytes(32)
-"""What log entries are hashed under, drawn anew by each process: no client can choose values whose hashes collide."""
+"""The key for hashing WAL entries. It is random per process, so a client cannot craft values whose hashes collide."""
 
 
 def survey_hosts(
@@ -70,10 +70,10 @@ def survey_hosts(
     powered_off: Sequence[str] = (),
     readers: Connections | None = None,
 ) -> Survey:
-    """Survey the hosts of an inventory but those that are off, their members, and the snapshots named in it or given.
+    """Survey an inventory's hosts, members and snapshots, plus the extra ``snapshots``.
 
-    ``binaries`` are etcd's programs for members that are plain processes. ``readers`` read etcd's files in place of
-    ``connections`` (:mod:`requorum.survey.member.copies`).
+    Hosts in ``powered_off`` are skipped. ``binaries`` are used for members that run as plain processes. If ``readers``
+    is given, it replaces ``connections`` for reading etcd's files (see :mod:`requorum.survey.member.copies`).
     """
     readers = readers or connections
     hosts = [host for host in inventory.hosts if host.name not in powered_off]
@@ -108,7 +108,9 @@ def _has_api_server(host: HostEvidence) -> bool:
 
 
 def _looks_like_an_inventory(path: Path) -> bool:
-    """Judge by name only: a snapshot whose content is damaged must still be surveyed."""
+    """Return whether the file is named like an inventory. Content is ignored, so that a damaged snapshot is still
+    surveyed.
+    """
     return path.is_file() and (path.suffix in (".yaml", ".yml", ".ini", ".json") or path.name in ("hosts", "inventory"))
 
 
@@ -120,18 +122,18 @@ def survey_dirs(
     wal_dirs: Sequence[Path] = (),
     binaries: Binaries | None = None,
 ) -> Survey:
-    """Survey plain data dirs, as copied from hosts, and snapshot files."""
+    """Survey local data dirs, such as copies from the hosts, and snapshot files."""
     data_dirs, saved = [], [path.absolute() for path in snapshots]
     inner: dict[Path, str] = {}
     for path in (path.absolute() for path in dirs):
         if _looks_like_an_inventory(path):
-            hint = f"requorum survey -i {quote(str(path))}"
+            hint = f"run `requorum survey -i {quote(str(path))}` to survey its hosts"
             raise UsageError(f"{path} looks like an inventory, not a data dir or a snapshot", hint=hint)
         try:
             kind = datadir.kind_of(str(path))
         except EtcdFileError as err:
             if path.is_dir():
-                raise UsageError(str(err), hint="give a folder that etcd knows as its --data-dir") from err
+                raise UsageError(str(err), hint="pass the directory that etcd uses as its `--data-dir`") from err
             kind = "db"
             if not path.exists():
                 raise UsageError(str(err)) from err
@@ -141,7 +143,7 @@ def survey_dirs(
         elif kind == "db":
             saved.append(path)
         else:
-            raise UsageError(f"{path} is a {kind}: give data dirs and snapshot files")
+            raise UsageError(f"{path} is a {kind}; expected a data dir or a snapshot file")
     apart: list[Path | None] = [*wal_dirs]
     apart += [None] * (len(data_dirs) - len(apart))
     names = _names(data_dirs)
@@ -169,7 +171,7 @@ def survey_dirs(
 
 @dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
 class _Together:
-    """What only several members together tell, and the members with what that says of each."""
+    """The results of comparing the members, and the members' evidence updated with those results."""
 
     members: Sequence[MemberEvidence]
     compared: tuple[Comparison, ...] = ()
@@ -186,8 +188,11 @@ def _together(
     *,
     in_full: bool,
 ) -> _Together:
-    """What only several members together tell: whether their logs hold the same; and, unless one of them serves, whether
-    they hold the same, and their logs put together, on top of a db that is not outvoted."""
+    """Compare the members with each other.
+
+    The WALs are always compared. If any member responds, stopped members with a disjoint WAL are compared with the live
+    cluster. Otherwise the dbs are compared, and the WALs are merged on top of a db that is not outvoted.
+    """
     alive = any(member.status for member in members)
 
     def host_of(snapshot: SnapshotEvidence) -> Connection:
@@ -210,7 +215,7 @@ def _together(
 
 
 def _names(dirs: Sequence[Path]) -> list[str]:
-    """A short name for each folder: the part of its path in which it differs from the others."""
+    """Return a short name for each directory: the last path component that is different for all of them."""
     parts = [Path(os.path.realpath(path)).parts for path in dirs]
     for depth in range(1, max((len(part) for part in parts), default=1) + 1):
         names = [part[-depth] if depth <= len(part) else str(depth) for part in parts]
@@ -231,17 +236,17 @@ def _all_at_once(
 
 def _survey(
     cluster: str,
-    together: _Together,
+    results: _Together,
     snapshots: Sequence[SnapshotEvidence],
     *,
     in_full: bool,
     binaries: Binaries | None,
     hosts: Sequence[HostEvidence] = (),
 ) -> Survey:
-    members = together.members
-    known = [member.binaries for member in members if member.binaries] or ([binaries] if binaries else [])
+    members = results.members
+    available = [member.binaries for member in members if member.binaries] or ([binaries] if binaries else [])
     newest = max(
-        (binaries.version for binaries in known),
+        (binaries.version for binaries in available),
         key=versions.numbers,
         default=member_binaries.version_of_images(members),
     )
@@ -252,20 +257,20 @@ def _survey(
         members=tuple(members),
         snapshots=tuple(snapshots),
         etcd_version=newest,
-        etcdutl_can_bump=all(versions.can_bump(binaries.version) for binaries in known)
-        if known
+        etcdutl_can_bump=all(versions.can_bump(binaries.version) for binaries in available)
+        if available
         else versions.can_bump(newest),
         hosts=tuple(hosts),
-        compared=together.compared,
-        merged=together.merged,
-        forks=together.forks,
+        compared=results.compared,
+        merged=results.merged,
+        forks=results.forks,
         logs_compared=True,
-        untied=together.untied,
+        untied=results.untied,
     )
 
 
 def look_at_host(host: Host, connection: Connection) -> HostEvidence:
-    """A host's clock, and the units of Kubernetes on it."""
+    """Return a host's clock offset, Kubernetes units and control-plane pods."""
     evidence = HostEvidence(name=host.name, roles=host.roles, address=host.address)
     try:
         before = time.time()
@@ -284,7 +289,7 @@ def look_at_host(host: Host, connection: Connection) -> HostEvidence:
 
 
 def services_of(connection: Connection) -> tuple[Service, ...]:
-    """The units of Kubernetes that are installed on a host."""
+    """Return the Kubernetes systemd units that are installed on a host."""
     return tuple(
         Service(unit=unit.name, active=unit.active, wanted=unit.wanted, fenced_by=unit.fenced_by, fences=unit.fences)
         for unit in connection.call(systemd.show, list(SERVICES))
@@ -293,22 +298,22 @@ def services_of(connection: Connection) -> tuple[Service, ...]:
 
 
 def pods_of(connection: Connection) -> tuple[ControlPod, ...]:
-    """The control plane's static pods on a host."""
+    """Return the control plane's static pods on a host."""
     return controlplane.find(connection, kubelet.read(connection))
 
 
 def survey_member(
     host: Host, connection: Connection, binaries: Binaries | None, *, in_full: bool, reader: Connection | None = None
 ) -> MemberEvidence:
-    """One member of an inventory: its configuration, its process, its disk, and its answer when it runs."""
+    """Survey one member's configuration, process and disk, and its status if it is running."""
     try:
         deployment = kinds.find(connection, host.etcd)
         if deployment is None:
             return _nothing_of(host, Unknown(code="not-installed", unknown=kinds.missing(host.etcd)))
         config = kinds.of(deployment).read_config(connection, deployment)
-        here = not deployment.supervised and connection.local
-        its_tools = binaries if here and binaries else member_binaries.find(connection, deployment, config)
-        found_here = read_dir(
+        local_process = not deployment.supervised and connection.local
+        etcd_binaries = binaries if local_process and binaries else member_binaries.find(connection, deployment, config)
+        member = read_dir(
             connection,
             config.data_dir,
             host.name,
@@ -316,65 +321,65 @@ def survey_member(
             in_full=in_full,
             config=config,
             deployment=deployment,
-            binaries=its_tools,
+            binaries=etcd_binaries,
             reader=reader,
         )
-        running = found_here.known_process is not None and found_here.known_process.running
+        running = member.known_process is not None and member.known_process.running
         return dataclasses.replace(
-            shutdown_record.with_certificates(connection, found_here),
+            shutdown_record.with_certificates(connection, member),
             hindrance="" if running else kinds.of(deployment).hindrance(connection, deployment),
             certificates=_certificates(connection, config),
             clock=connection.call(net.clock),
             unresolved=name_resolution.unresolved(connection, config),
-            still_at=name_resolution.still_at(connection, config, _known_urls(found_here)),
+            still_at=name_resolution.still_at(connection, config, _known_urls(member)),
         )
     except (RequorumError, OSError) as err:
         reachable = not isinstance(err, Unreachable)
-        said = (
+        message = (
             (f"{err.message} ({err.hint})" if err.hint else err.message) if isinstance(err, RequorumError) else str(err)
         )
         return _nothing_of(
             host,
-            Unknown(code=causes.code_of(err), unknown=said if reachable else f"unreachable: {said}"),
+            Unknown(code=causes.code_of(err), unknown=message if reachable else f"unreachable: {message}"),
             reachable=reachable,
         )
 
 
 def _known_urls(member: MemberEvidence) -> tuple[str, ...]:
-    """The peer URLs at which a member's own disk says that its cluster knows it."""
+    """Return the member's own peer URLs, as recorded in its WAL and db."""
     if member.wal is None:
         return ()
-    told = (*member.wal.peers, *(member.readable_db.peers if member.readable_db else ()))
-    return tuple(dict.fromkeys(url for peer in told if peer.id == member.wal.member_id for url in peer.peer_urls))
+    peers = (*member.wal.peers, *(member.readable_db.peers if member.readable_db else ()))
+    return tuple(dict.fromkeys(url for peer in peers if peer.id == member.wal.member_id for url in peer.peer_urls))
 
 
 def _certificates(connection: Connection, config: MemberConfig) -> tuple[Certificate, ...]:
     paths = [path for path in (*config.certificates, config.ca, config.cert) if path]
     if not paths:
         return ()
-    from requorum.survey.member import tls  # only here: what reads them takes longer to load than all the rest
+    from requorum.survey.member import tls  # imported late, because cryptography is slow to load
 
     return tls.read(connection, paths)
 
 
-def _nothing_of(host: Host, why: Unknown, *, reachable: bool = True) -> MemberEvidence:
+def _nothing_of(host: Host, reason: Unknown, *, reachable: bool = True) -> MemberEvidence:
     # A missing configuration file does not prove that the member has no data.
-    nothing = dataclasses.replace(why, code="failed") if why.code in HOLDS_NOTHING else why
+    unknown = dataclasses.replace(reason, code="failed") if reason.code in HOLDS_NOTHING else reason
     return MemberEvidence(
         name=host.member or host.name,
         host=host.name,
         data_dir="",
         wal_dir="",
-        config=why,
-        deployment=host.etcd.unseen or nothing,
-        place=nothing,
-        process=nothing,
-        live=nothing,
-        db=nothing,
-        log=nothing,
-        tail=nothing,
+        config=reason,
+        deployment=host.etcd.unseen or unknown,
+        place=unknown,
+        process=unknown,
+        live=unknown,
+        db=unknown,
+        log=unknown,
+        tail=unknown,
         reachable=reachable,
-        absent=why.code == "not-installed",
+        absent=reason.code == "not-installed",
     )
 
 
@@ -392,53 +397,58 @@ def read_dir(
     others: Sequence[str] = (),
     reader: Connection | None = None,
 ) -> MemberEvidence:
-    """One data dir, or the ``inner`` of one. A db that a running etcd holds is read by its few pages only, never in full."""
+    """Survey one data dir. ``inner`` is its subdirectory that contains ``snap`` and ``wal``.
+
+    A db that a running etcd has open is never read in full.
+    """
     layout = datadir.layout_of(path, wal_dir or None, inner)
     port = _port_of(config.endpoint) if config else 0
-    running = connection.call(data_dir.read_process, [layout.data_dir, layout.wal_dir], port)
-    answer: LiveEvidence | Unknown = Unknown(code="not-running", unknown="it is not running")
+    process = connection.call(data_dir.read_process, [layout.data_dir, layout.wal_dir], port)
+    live: LiveEvidence | Unknown = Unknown(code="not-running", unknown="etcd is not running")
     if (
         config is not None
         and isinstance(binaries, Binaries)
-        and (running.running or status.answers(connection, config.endpoint))
+        and (process.running or status.answers(connection, config.endpoint))
     ):
-        named = config.endpoint
-        config = dataclasses.replace(config, endpoint=status.where(connection, config, binaries, running.ports))
-        answer = status.ask(connection, config, binaries)
-        if isinstance(answer, LiveEvidence) and config.endpoint != named:
-            answer = dataclasses.replace(answer, next_at=named)
-    db, log, tail = (reader or connection).call(
+        configured_endpoint = config.endpoint
+        config = dataclasses.replace(config, endpoint=status.where(connection, config, binaries, process.ports))
+        live = status.ask(connection, config, binaries)
+        if isinstance(live, LiveEvidence) and config.endpoint != configured_endpoint:
+            live = dataclasses.replace(live, next_at=configured_endpoint)
+    db, wal, replay = (reader or connection).call(
         data_dir.read_member,
         layout.data_dir,
         layout.wal_dir,
-        in_full=in_full and not running.running,
+        in_full=in_full and not process.running,
         inner=layout.inner,
         key=KEY,
-        live=running.running,
+        live=process.running,
     )
-    if isinstance(answer, Unknown) and answer.code == "auth-denied" and running.running:
+    if isinstance(live, Unknown) and live.code == "auth-denied" and process.running:
         assert config is not None
         assert isinstance(binaries, Binaries)
-        answer = status.from_disk(Endpoint(host=connection, tools=binaries, config=config), answer, db, log)
-    if isinstance(answer, LiveEvidence) and isinstance(log, LogEvidence) and answer.member_id == log.member_id:
-        # one that wants a password does not tell
-        answer = dataclasses.replace(answer, cluster_id=answer.cluster_id or log.cluster_id)
+        live = status.from_disk(Endpoint(host=connection, tools=binaries, config=config), live, db, wal)
+    if isinstance(live, LiveEvidence) and isinstance(wal, LogEvidence) and live.member_id == wal.member_id:
+        # With authentication enabled, the status may lack the cluster id.
+        live = dataclasses.replace(live, cluster_id=live.cluster_id or wal.cluster_id)
     return MemberEvidence(
         name=config.name if config else name,
         host=name if config else os.uname().nodename,
         data_dir=layout.data_dir,
         wal_dir=layout.wal_dir,
-        config=config or Unknown(code="skipped", unknown="plain data dirs come without one"),
-        deployment=deployment or Unknown(code="skipped", unknown="plain data dirs come without one"),
+        config=config
+        or Unknown(code="skipped", unknown="the configuration is not available when only a data dir is surveyed"),
+        deployment=deployment
+        or Unknown(code="skipped", unknown="the deployment is not known when only a data dir is surveyed"),
         place=connection.call(disk_layout.read_place, layout),
-        process=running,
-        live=answer,
+        process=process,
+        live=live,
         db=db,
-        log=log,
-        tail=tail,
-        tools=binaries or Unknown(code="skipped", unknown="not looked for"),
-        disk=() if not connection.has_python else connection.call(data_dir.disk_of, layout),
-        around=leftovers.look(connection, layout, log, running, deployment, others),
+        log=wal,
+        tail=replay,
+        tools=binaries or Unknown(code="skipped", unknown="the survey did not search for etcd binaries"),
+        disk=connection.call(data_dir.disk_of, layout) if connection.has_python else (),
+        around=leftovers.look(connection, layout, wal, process, deployment, others),
     )
 
 
@@ -450,11 +460,11 @@ def _port_of(url: str) -> int:
 
 
 def read_snapshot(named: str, connections: Connections | None, *, in_full: bool) -> SnapshotEvidence:
-    """A snapshot file: on this machine, or ``HOST:PATH`` on a host of the inventory."""
-    place = location(named, connections.names() if connections is not None else ())
-    if connections is not None and place.host and place.whole:
+    """Read a snapshot file, given as a local path or as ``HOST:PATH`` on a host of the inventory."""
+    source = location(named, connections.names() if connections is not None else ())
+    if connections is not None and source.host and source.whole:
         try:
-            return connections[place.host].call(data_dir.read_snapshot, place.path, place.host, in_full=in_full)
+            return connections[source.host].call(data_dir.read_snapshot, source.path, source.host, in_full=in_full)
         except Unreachable as err:
-            return SnapshotEvidence(path=place.path, host=place.host, db=causes.unknown_of(err))
+            return SnapshotEvidence(path=source.path, host=source.host, db=causes.unknown_of(err))
     return data_dir.read_snapshot(named, "", in_full=in_full)

@@ -1,7 +1,7 @@
-"""Dbs that go beyond the log beside them: the highest log of their history tells where their data ends.
+"""Check a db that is ahead of its own WAL against the most up-to-date WAL of its timeline.
 
-A log that has lost its end says nothing of the db's index any more, and nothing else in a db covers that: one flipped bit
-moves it beyond every entry, and then all that others still hold seems to lie before it.
+A truncated WAL cannot confirm the db's consistent index, and no checksum covers that index. One flipped bit can move it
+past every entry, so that the entries on other members appear to be applied already.
 """
 
 from __future__ import annotations
@@ -11,7 +11,7 @@ from collections.abc import Callable, Sequence
 
 from requorum.errors import RequorumError
 from requorum.etcdfiles.replay.alignment import ENOUGH
-from requorum.evidence.model import DbEvidence, Fork, LogEvidence, MemberEvidence, WalAlignment, WalSlice
+from requorum.evidence.model import Fork, LogEvidence, MemberEvidence, WalAlignment, WalSlice
 from requorum.evidence.timelines import fork_of
 from requorum.hosts.connection import Connection
 from requorum.survey.compare import merge
@@ -23,7 +23,10 @@ def placed(
     connection_of: Callable[[MemberEvidence], Connection],
     forks: Sequence[Fork] = (),
 ) -> list[MemberEvidence]:
-    """The members; a db beyond its own log ends where the highest log says that its last revisions were written."""
+    """Return the members, with a corrected applied index for each db that is ahead of its own WAL.
+
+    The index is corrected if the most up-to-date WAL shows that other entries wrote the db's last revisions.
+    """
     return [_placed(member, members, connection_of, forks) for member in members]
 
 
@@ -33,8 +36,8 @@ def _placed(
     connection_of: Callable[[MemberEvidence], Connection],
     forks: Sequence[Fork],
 ) -> MemberEvidence:
-    db, own = member.db, member.log
-    if not isinstance(db, DbEvidence) or db.alignment is None or not isinstance(own, LogEvidence):
+    db, own_wal = member.readable_db, member.wal
+    if db is None or db.alignment is None or own_wal is None:
         return member
     if db.alignment.kind != "beyond" or not connection_of(member).has_python:
         return member
@@ -42,33 +45,33 @@ def _placed(
         (other, other.wal)
         for other in members
         if other.wal
-        and other.wal.cluster_id == own.cluster_id
-        and other.wal.last_index > own.last_index
+        and other.wal.cluster_id == own_wal.cluster_id
+        and other.wal.last_index > own_wal.last_index
         and not fork_of(member, other, forks)
     ]
     if not longer:
         return member
-    other, log = max(longer, key=lambda pair: pair[1].last)
-    first = _unbroken_from(log, max(db.alignment.index - 4 * ENOUGH, 1))
-    piece = WalSlice(member=other.name, first=first, last=log.last_index, why="")
+    other, wal = max(longer, key=lambda pair: pair[1].last)
+    first = _unbroken_from(wal, max(db.alignment.index - 4 * ENOUGH, 1))
+    wal_slice = WalSlice(member=other.name, first=first, last=wal.last_index, why="")
     try:
-        brought = merge.brought([piece], lambda _: (connection_of(other), log.wal_dir), merge.MOST_BROUGHT)
-        if brought is None:
+        entries = merge.brought([wal_slice], lambda _: (connection_of(other), wal.wal_dir), merge.MOST_BROUGHT)
+        if entries is None:
             return member
-        tied = connection_of(member).call(data_dir.tied_to, db.path, brought, begins_empty=log.restored_at == 0)
+        alignment = connection_of(member).call(data_dir.tied_to, db.path, entries, begins_empty=wal.restored_at == 0)
     except RequorumError:
         return member
-    if not isinstance(tied, WalAlignment) or tied.kind not in ("moved", "unclear"):
+    if not isinstance(alignment, WalAlignment) or alignment.kind not in ("moved", "unclear"):
         return member
-    tied = dataclasses.replace(tied, why=f"by {other.name}'s log: {tied.why}")
-    return dataclasses.replace(member, db=dataclasses.replace(db, footing=tied, applied_index=tied.index))
+    alignment = dataclasses.replace(alignment, why=f"according to {other.name}'s WAL, {alignment.why}")
+    return dataclasses.replace(member, db=dataclasses.replace(db, footing=alignment, applied_index=alignment.index))
 
 
-def _unbroken_from(log: LogEvidence, first: int) -> int:
-    """Where the last entries begin that a log has without a gap, ``first`` at the earliest."""
-    begin = log.last_index + 1
-    for run in reversed(log.runs):
-        if run.last != begin - 1:
+def _unbroken_from(wal: LogEvidence, first: int) -> int:
+    """Return the first index of the WAL's last contiguous range of entries, but at least ``first``."""
+    start = wal.last_index + 1
+    for term_range in reversed(wal.runs):
+        if term_range.last != start - 1:
             break
-        begin = run.first
-    return max(first, begin)
+        start = term_range.first
+    return max(first, start)

@@ -1,8 +1,8 @@
-"""Compare what the members of a cluster hold at points of their common history.
+"""Compare the dbs of a cluster's members at common points in their history.
 
-Compared are the records up to a revision that several members have, and the revision that each is at after the same log
-entry: etcd 3.5.0 to 3.5.2 can skip an entry after a crash, or apply it twice (etcd#13766), and one flipped byte in a db
-is seen by no etcd.
+Two things must match: the records up to a shared revision, and the revision after a shared entry. They can differ
+because etcd 3.5.0 to 3.5.2 may skip or repeat an entry after a crash (etcd#13766), and because no etcd version detects
+a flipped byte in a db.
 """
 
 import dataclasses
@@ -33,9 +33,9 @@ from requorum.survey.compare import merge
 from requorum.survey.readers import data_dir
 
 _HELD = ("records", "start", "beyond", "refuted")
-"""What a footing may be with nothing to be said against the index that the db gives itself but by its log."""
+"""The kinds of WAL alignment that leave the db's consistent index uncorrected."""
 _State = tuple[int, int] | None
-"""Of :meth:`requorum.etcdfiles.mvcc.records.States.at`: (live, all)."""
+"""The digests of a db's live keys and of all its records at one revision, or None if they are unknown."""
 
 
 def compare(
@@ -46,12 +46,15 @@ def compare(
     *,
     in_full: bool = True,
 ) -> tuple[Comparison, ...]:
-    """Compare the members of each cluster, and each snapshot with them; nothing where fewer than two can be compared. Not
-    ``in_full``: only the revisions that dbs of one index say."""
+    """Compare the members of each cluster with each other, and each snapshot with the members.
+
+    Comparisons with fewer than two participants are dropped. Without ``in_full``, only the members' revisions at a
+    common index are compared.
+    """
     clusters = sorted({member.wal.cluster_id for member in members if member.wal})
     comparisons: list[Comparison] = []
     for cluster in clusters or [0]:
-        # A member without a log is of the one cluster that there is; of several, nobody can tell which.
+        # A member without a WAL has no cluster id, so it is included only if there is a single cluster.
         group = [member for member in members if _cluster(member, clusters) == cluster]
         comparisons += [*(_keys(group, connection_of) if in_full else ()), *_revisions(group)]
         comparisons += _with_snapshots(group, connection_of, snapshots, host_of) if in_full else []
@@ -65,59 +68,67 @@ def with_provenance(
     connection_of: Callable[[MemberEvidence], Connection],
     forks: Sequence[Fork] = (),
 ) -> list[MemberEvidence]:
-    """The members, with what the logs say of those sound dbs that no majority of others speaks for or against, as far as they go,
-    of those that differ from others, and of removed members', whom no vote helps: whether a record of them was altered, or they
-    are of their logs all the same.
+    """Check unconfirmed dbs against the WALs, and return the members with the results.
 
-    A db of which most was written by the log beside it is of that log, however it was damaged; one of which little was is of
-    another life.
+    An undamaged db is checked if no majority covers its newest revision, if it differs from another db, or if its
+    member was removed from the cluster. The check shows whether the WAL wrote all of the db's records or some were
+    altered.
+
+    If the member's WAL wrote most of the records, the db belongs to that WAL, whatever the damage. If it wrote few of
+    them, the db is from another incarnation of the cluster.
     """
-    differ = {stand.member for comparison in comparisons if not comparison.agreed for stand in comparison.stands}
-    out = []
+    differing = {result.member for comparison in comparisons if not comparison.agreed for result in comparison.stands}
+    checked = []
     for member in members:
-        db = member.db
-        if isinstance(db, DbEvidence) and db.sound and connection_of(member).has_python:
-            unsettled = member.name in differ or _removed(member, members)
+        db = member.sound_db
+        if db and connection_of(member).has_python:
+            unsettled = member.name in differing or _removed(member, members)
             settled = 0 if unsettled else _settled_to(member, db, comparisons)
             if settled < db.revision and not _written_since(member, db, settled, connection_of):
-                alike = [other for other in members if _may_be_alike(member, other, comparisons, forks)]
-                member = _held_against_logs(member, db, alike, connection_of, forks)
-        out.append(member)
-    return out
+                same_timeline = [other for other in members if _may_be_alike(member, other, comparisons, forks)]
+                member = _held_against_logs(member, db, same_timeline, connection_of, forks)
+        checked.append(member)
+    return checked
 
 
 def _may_be_alike(
     member: MemberEvidence, other: MemberEvidence, comparisons: Sequence[Comparison], forks: Sequence[Fork]
 ) -> bool:
-    """Whether another member's log may tell of a db: not where the two hold other records, and share no entry of their logs."""
+    """Return whether the WAL of ``other`` can be used to check the db of ``member``.
+
+    It cannot if the two dbs have different records and the two WALs share no entry.
+    """
     return (
         other is member
         or of_one_log(member, other, forks)
         or not any(
             comparison.of_records
-            and len({stand.value for stand in comparison.stands if stand.member in (member.name, other.name)}) > 1
+            and len({result.value for result in comparison.stands if result.member in (member.name, other.name)}) > 1
             for comparison in comparisons
         )
     )
 
 
 def _removed(member: MemberEvidence, members: Sequence[MemberEvidence]) -> bool:
-    """Whether a higher log of its cluster ends without this member."""
-    own = member.log
-    if not isinstance(own, LogEvidence):
+    """Return whether a more up-to-date WAL of the same cluster omits this member from its last configuration."""
+    own_wal = member.wal
+    if own_wal is None:
         return False
     return any(
-        own.member_id not in (*other.wal.voter_sets[-1].voters, *other.wal.voter_sets[-1].learners)
+        own_wal.member_id not in (*other.wal.voter_sets[-1].voters, *other.wal.voter_sets[-1].learners)
         for other in members
-        if other.wal and other.wal.cluster_id == own.cluster_id
-        if other.wal.voter_sets and other.wal.last > own.last
+        if other.wal and other.wal.cluster_id == own_wal.cluster_id
+        if other.wal.voter_sets and other.wal.last > own_wal.last
     )
 
 
 def _written_since(
     member: MemberEvidence, db: DbEvidence, settled: int, connection_of: Callable[[MemberEvidence], Connection]
 ) -> bool:
-    """Whether all that no other db holds, too, is what the member's log wrote; asked where there is something that they do."""
+    """Return whether the member's WAL wrote all db records after revision ``settled``.
+
+    Return False without checking if the comparison with other dbs covered no write at all.
+    """
     if settled < 2 or member.wal is None:
         return False
     try:
@@ -133,36 +144,38 @@ def _held_against_logs(
     connection_of: Callable[[MemberEvidence], Connection],
     forks: Sequence[Fork],
 ) -> MemberEvidence:
-    footing = db.alignment.kind if db.alignment else ""
-    log = member.wal if member.wal else None
+    alignment_kind = db.alignment.kind if db.alignment else ""
+    wal = member.wal
     try:
-        brought, brought_to = _of_another(member, db, members, connection_of, forks)
-        if log is None and not brought:
+        fetched, shared_index = _of_another(member, db, members, connection_of, forks)
+        if wal is None and not fetched:
             return member
-        told, tied = connection_of(member).call(
+        provenance, alignment = connection_of(member).call(
             data_dir.provenance_of,
             db.path,
-            log.wal_dir if log is not None else "",
-            begins_empty=log is not None and _reach(log) > 0,
-            index_known=footing == "records",
-            brought=brought,
-            brought_to=brought_to,
+            wal.wal_dir if wal is not None else "",
+            begins_empty=wal is not None and _reach(wal) > 0,
+            index_known=alignment_kind == "records",
+            peer_entries=fetched,
+            shared_index=shared_index,
         )
     except RequorumError:
-        told, tied = UNTOLD, None
-    if isinstance(tied, WalAlignment) and tied.kind in ("moved", "unclear"):
-        # Without a log beside it nothing has told yet that its index is not where its data ends.
-        db = dataclasses.replace(db, footing=tied, applied_index=tied.index)
-    if told.why and (footing in ("records", "start") or 2 * told.foreign < told.records):
-        db = dataclasses.replace(db, footing=WalAlignment(kind="altered", index=db.consistent_index, why=told.why))
-    elif log is not None and told.beyond and told.records and not told.why:
-        why = f"{told.beyond} of its revisions come on top of all that the log beside it wrote"
-        tied = WalAlignment(kind="unclear", index=log.last_index + told.beyond, why=why)
-        db = dataclasses.replace(db, footing=tied, applied_index=tied.index)
-        member = dataclasses.replace(
-            member, tail=Unknown(code="undetermined", unknown="the data of the db goes beyond the log")
+        provenance, alignment = UNTOLD, None
+    if isinstance(alignment, WalAlignment) and alignment.kind in ("moved", "unclear"):
+        # The member has no WAL, so this is the first evidence that its consistent index does not match its data.
+        db = dataclasses.replace(db, footing=alignment, applied_index=alignment.index)
+    if provenance.why and (alignment_kind in ("records", "start") or 2 * provenance.foreign < provenance.records):
+        db = dataclasses.replace(
+            db, footing=WalAlignment(kind="altered", index=db.consistent_index, why=provenance.why)
         )
-    elif told.whole and told.records and not told.why:
+    elif wal is not None and provenance.beyond and provenance.records and not provenance.why:
+        why = f"the db has {provenance.beyond} more revisions than its WAL wrote"
+        alignment = WalAlignment(kind="unclear", index=wal.last_index + provenance.beyond, why=why)
+        db = dataclasses.replace(db, footing=alignment, applied_index=alignment.index)
+        member = dataclasses.replace(
+            member, tail=Unknown(code="undetermined", unknown="the db's data is ahead of the WAL")
+        )
+    elif provenance.whole and provenance.records and not provenance.why:
         db = dataclasses.replace(db, of_its_log=True)
     return dataclasses.replace(member, db=db)
 
@@ -174,72 +187,77 @@ def _of_another(
     connection_of: Callable[[MemberEvidence], Connection],
     forks: Sequence[Fork],
 ) -> tuple[tuple[bytes, ...], int]:
-    """The entries of the log of the same history that goes furthest from the first one on, encoded, and up to which of them a
-    member surely applied the same ones; none where its own log has as many, or they are too many to be brought. Raises
-    RequorumError."""
-    own = member.wal if member.wal else None
-    if own is not None and own.restored_at:
-        return (), 0  # its store did not begin with entry 1
-    mine = _reach(own) if own is not None else 0
-    only = len({other.wal.cluster_id for other in members if other.wal}) == 1
-    best, log, furthest = None, None, mine
-    for other in members if mine < db.consistent_index else ():
-        if other.wal and _reach(other.wal) > mine:
-            shared = min(applied_alike(member, db, other, other.wal, only, forks), _reach(other.wal))
-            if shared > furthest:
-                best, log, furthest = other, other.wal, shared
-    if best is None or log is None:
+    """Fetch the longest WAL of the member's timeline that starts at entry 1. Raises RequorumError.
+
+    Return its encoded entries, and the index up to which ``member`` is known to have applied the same entries. Return
+    no entries if the member's own WAL covers as much, or if they exceed the size limit.
+    """
+    own_wal = member.wal
+    if own_wal is not None and own_wal.restored_at:
+        return (), 0  # a restored store was not empty at entry 1
+    own_end = _reach(own_wal) if own_wal is not None else 0
+    single_cluster = len({other.wal.cluster_id for other in members if other.wal}) == 1
+    best, wal, best_index = None, None, own_end
+    for other in members if own_end < db.consistent_index else ():
+        if other.wal and _reach(other.wal) > own_end:
+            shared = min(applied_alike(member, db, other, other.wal, single_cluster, forks), _reach(other.wal))
+            if shared > best_index:
+                best, wal, best_index = other, other.wal, shared
+    if best is None or wal is None:
         return (), 0
-    piece = WalSlice(member=best.name, first=1, last=_reach(log), why="")
-    brought = merge.brought([piece], lambda _: (connection_of(best), log.wal_dir), merge.MOST_BROUGHT)
-    return (brought, furthest) if brought is not None else ((), 0)
+    wal_slice = WalSlice(member=best.name, first=1, last=_reach(wal), why="")
+    entries = merge.brought([wal_slice], lambda _: (connection_of(best), wal.wal_dir), merge.MOST_BROUGHT)
+    return (entries, best_index) if entries is not None else ((), 0)
 
 
-def _reach(log: LogEvidence) -> int:
-    """The last entry up to which a log has every one since the store was empty; 0 where it does not reach back that far."""
+def _reach(wal: LogEvidence) -> int:
+    """Return the index up to which the WAL has every entry since the store was empty, or 0 if it starts later."""
     index = 0
-    for run in log.runs if log.restored_at == 0 else ():
-        if run.first != index + 1:
+    for term_range in wal.runs if wal.restored_at == 0 else ():
+        if term_range.first != index + 1:
             break
-        index = run.last
+        index = term_range.last
     return index
 
 
 def _settled_to(member: MemberEvidence, db: DbEvidence, comparisons: Sequence[Comparison]) -> int:
-    """Up to which revision comparisons settle what a sound db holds: a majority holds the same, with it or against it. All of one
-    that is not tied to its log: something else speaks against that."""
+    """Return the highest revision at which a majority of dbs either confirms or outvotes this db.
+
+    If the WAL check has already cast doubt on the db, return the db's own revision, because no further check is needed.
+    """
     if db.alignment and db.alignment.kind not in _HELD:
         return db.revision
-    out = 0
+    revision = 0
     for comparison in comparisons:
-        values = [stand.value for stand in comparison.stands]
-        asked = comparison.of_records and member.name in [stand.member for stand in comparison.stands]
-        if asked and 2 * Counter(values).most_common(1)[0][1] > len(values):
-            out = max(out, comparison.records_up_to)
-    return out
+        values = [result.value for result in comparison.stands]
+        took_part = comparison.of_records and member.name in [result.member for result in comparison.stands]
+        if took_part and 2 * Counter(values).most_common(1)[0][1] > len(values):
+            revision = max(revision, comparison.records_up_to)
+    return revision
 
 
 def _keys(members: Sequence[MemberEvidence], connection_of: Callable[[MemberEvidence], Connection]) -> list[Comparison]:
-    """At each member's revision, and at that of a snapshot that one was restored from, the records of all that have come so far
-    and were not compacted past it."""
-    dbs = {
-        member.name: member.readable_db
-        for member in members
-        if member.readable_db and member.readable_db.sound and member.readable_db.status
-    }
+    """Compare the members' records at each db's revision, and at each revision that a member was restored from.
+
+    A db takes part in a comparison if it has reached that revision and was not compacted past it.
+    """
+    dbs = {member.name: db for member in members if (db := member.sound_db) and db.status}
     restored = {restored_with(member, founded(members)) for member in members if member.name in dbs}
     revisions = sorted({*(db.revision for db in dbs.values()), *(restored - {0})})
     compacted = {revision: _compacted(dbs.values(), revision) for revision in revisions}
-    asked = tuple(sorted({*revisions, *compacted.values()}))
-    known: dict[str, dict[int, _State]] = {}
+    wanted = tuple(sorted({*revisions, *compacted.values()}))
+    states_by_member: dict[str, dict[int, _State]] = {}
     for member in members:
         if member.name in dbs and connection_of(member).has_python:
             try:
-                states = connection_of(member).call(data_dir.states_at, dbs[member.name].path, asked)
+                states = connection_of(member).call(data_dir.states_at, dbs[member.name].path, wanted)
             except RequorumError:
                 continue
-            known[member.name] = dict(zip(asked, states, strict=True))
-    return [Comparison.records(revision, _stands(dbs, known, revision, compacted[revision])) for revision in revisions]
+            states_by_member[member.name] = dict(zip(wanted, states, strict=True))
+    return [
+        Comparison.records(revision, _stands(dbs, states_by_member, revision, compacted[revision]))
+        for revision in revisions
+    ]
 
 
 def _with_snapshots(
@@ -347,71 +365,75 @@ def _by_remnants(
 
 
 def _stands(
-    dbs: Mapping[str, DbEvidence], known: Mapping[str, Mapping[int, _State]], revision: int, compacted: int
+    dbs: Mapping[str, DbEvidence], states_by_member: Mapping[str, Mapping[int, _State]], revision: int, compacted: int
 ) -> tuple[MemberValue, ...]:
-    """What was live at the compaction and all that was written since, of each member that can tell; only what is live at
-    the revision where one of them cannot tell any more what was at the compaction: all must be asked the same."""
-    there = {
+    """Return the digest at ``revision`` of each db that has one.
+
+    A digest covers the keys that were live at revision ``compacted`` and all later writes. If any db lacks the state at
+    ``compacted``, all digests cover only the keys that are live at ``revision``, so that they remain comparable.
+    """
+    comparable = {
         name: states
-        for name, states in known.items()
+        for name, states in states_by_member.items()
         if dbs[name].compact_revision <= revision <= dbs[name].revision and states[revision] is not None
     }
-    in_depth = all(states[compacted] is not None for states in there.values())
+    with_history = all(states[compacted] is not None for states in comparable.values())
     return tuple(
-        MemberValue(member=name, value=_value(states[compacted] if in_depth else None, states[revision]))
-        for name, states in there.items()
+        MemberValue(member=name, value=_value(states[compacted] if with_history else None, states[revision]))
+        for name, states in comparable.items()
     )
 
 
 def _compacted(dbs: Iterable[DbEvidence], revision: int) -> int:
-    """The revision up to which some of the members that are compared at ``revision`` were compacted; that one itself where no db
-    knows it: then nothing is compared."""
-    known = (db.compact_revision for db in dbs if db.compact_revision <= revision <= db.revision)
-    return max(known, default=revision)
+    """Return the highest compact revision among the dbs that contain ``revision``, or ``revision`` if none does."""
+    revisions = (db.compact_revision for db in dbs if db.compact_revision <= revision <= db.revision)
+    return max(revisions, default=revision)
 
 
-def _value(compacted: _State, now: _State) -> str:
-    assert now is not None
+def _value(compacted: _State, current: _State) -> str:
+    assert current is not None
     if compacted is None:
-        return f"{now[0]:x}"
-    return f"{(now[1] - compacted[1]) % (1 << 64) ^ compacted[0]:x}"
+        return f"{current[0]:x}"
+    return f"{(current[1] - compacted[1]) % (1 << 64) ^ compacted[0]:x}"
 
 
 def _revisions(members: Sequence[MemberEvidence]) -> list[Comparison]:
-    """The revision that members are at: after the last entry that every unbroken log reaches, of those that were replayed
-    exactly; of the others, where several dbs stand at one index."""
+    """Compare the members' revisions after the same entry.
+
+    Members with an exact replay are compared at the highest applied index among them. Any other member is compared only
+    with dbs at its own applied index.
+    """
     rows = [
         (member.name, member.readable_db, member.replay) for member in members if member.readable_db and member.replay
     ]
     exact = [row for row in rows if not row[2].doubts]
     last = max((db.applied_index for _, db, _ in exact), default=0)
-    places = {last: exact}
-    for index in {db.applied_index for _, db, tail in rows if tail.doubts and _at_rest(db)}:
+    rows_by_index = {last: exact}
+    for index in {db.applied_index for _, db, replay in rows if replay.doubts and _at_rest(db)}:
         same = [row for row in rows if row[1].applied_index == index and _at_rest(row[1])]
-        known = places.get(index, [])
-        places[index] = known + [row for row in same if row not in known]
-    return [_revision_after(members, index, those) for index, those in sorted(places.items()) if len(those) > 1]
+        existing = rows_by_index.get(index, [])
+        rows_by_index[index] = existing + [row for row in same if row not in existing]
+    return [_revision_after(members, index, group) for index, group in sorted(rows_by_index.items()) if len(group) > 1]
 
 
 def _revision_after(
-    members: Sequence[MemberEvidence], index: int, those: Sequence[tuple[str, DbEvidence, ReplayResult]]
+    members: Sequence[MemberEvidence], index: int, rows: Sequence[tuple[str, DbEvidence, ReplayResult]]
 ) -> Comparison:
-    term = max(_term(member, index) for member in members)
-    agreeing = {
-        member.name for member in members if term and _term(member, index) == term
-    }  # one term, so one history up to it
+    term = max((member.wal.term_at(index) for member in members if member.wal), default=0)
+    # By raft's log matching property, the same term at an index implies the same entries up to it.
+    agreeing = {member.name for member in members if term and member.wal and member.wal.term_at(index) == term}
     return Comparison.revisions(
         index,
         tuple(
-            MemberValue(member=name, value=str(db.revision + count(within(tail.writes, 0, index))))
-            for name, db, tail in those
-            if name in agreeing and tail.from_index <= index <= tail.to_index
+            MemberValue(member=name, value=str(db.revision + count(within(replay.writes, 0, index))))
+            for name, db, replay in rows
+            if name in agreeing and replay.from_index <= index <= replay.to_index
         ),
     )
 
 
 def _at_rest(db: DbEvidence) -> bool:
-    """Whether nothing speaks against the index that a db gives itself."""
+    """Return whether no evidence contradicts the db's consistent index."""
     kind = db.alignment.kind if db.alignment else ""
     return db.applied_index == db.consistent_index and kind in ("", "records", "start")
 
@@ -420,9 +442,3 @@ def _cluster(member: MemberEvidence, clusters: Sequence[int]) -> int:
     if member.wal:
         return member.wal.cluster_id
     return clusters[0] if len(clusters) == 1 else 0
-
-
-def _term(member: MemberEvidence, index: int) -> int:
-    """The term of an entry in a member's log; 0 where it has none."""
-    runs = member.wal.runs if member.wal else ()
-    return next((run.term for run in runs if run.first <= index <= run.last), 0)

@@ -1,7 +1,7 @@
-"""Put the logs of several members together: ask for what is missing where the base lies, and simulate the replay there.
+"""Merge the WALs of several members: send the missing entries to the base db's host, and simulate the replay there.
 
-Which entries are taken from whose log is decided in :mod:`requorum.evidence.merge_plan`. Entries hold what was written, so
-they go from member to member only, through this process's memory: nothing is written anywhere.
+:mod:`requorum.evidence.merge_plan` decides which entries come from which WAL. Entries contain cluster data, so they
+pass only between members, through this process's memory, and are not written to disk.
 """
 
 import contextlib
@@ -12,10 +12,8 @@ from requorum.etcdfiles.faults import EtcdFileError
 from requorum.evidence import merge_plan
 from requorum.evidence.merge_plan import Route
 from requorum.evidence.model import (
-    DbEvidence,
     Fork,
     IndexRange,
-    LogEvidence,
     MemberEvidence,
     MergedLog,
     ReplayResult,
@@ -27,17 +25,21 @@ from requorum.hosts.connection import Connection
 from requorum.survey.readers import data_dir, wal
 
 AT_ONCE = 8 << 20
-"""So many bytes of entries are asked for in one call."""
+"""The number of bytes of entries to request in one call."""
 MOST = 256 << 20
-"""Bytes: more than that is not carried from host to host for a prediction; then the loss is a bound."""
+"""The maximum number of bytes to transfer for a simulated replay. Beyond that, the loss is only an upper bound."""
 MOST_EXPECTED = 1 << 20
-"""Bytes: a quick survey brings no more to the host of a db, so that a full one reads it once only."""
+"""The maximum number of bytes that a quick survey sends to a db's host, so that a later full survey reads the db only
+once.
+"""
 MOST_BROUGHT = 6 * (64 << 20)
-"""Bytes: a larger log is not brought to the host of a db that its own does not tell of. etcd keeps five WAL files of 64 MB
-(``--max-wals``) and the one that it writes: one that reaches back to the first entry is rarely larger."""
+"""The maximum size, in bytes, of another member's WAL that is transferred to check a db.
+
+etcd keeps five 64 MB segments (``--max-wals``) plus the current one, so a WAL that starts at entry 1 is rarely larger.
+"""
 
 WalLocator = Callable[[str], tuple[Connection, str]]
-"""The host of a member, by the member's name, and its WAL dir there."""
+"""A function that maps a member's name to its host and its WAL directory."""
 
 
 def merge(
@@ -48,113 +50,122 @@ def merge(
     without: Sequence[str] = (),
     forks: Sequence[Fork] = (),
 ) -> tuple[MergedLog, ...]:
-    """The logs that are worth putting together; exact where every file was read in full, a bound otherwise. The dbs of
-    members ``without`` are not built on."""
-    found = []
+    """Return the useful merged WALs, each with the result of its replay.
+
+    The result can be exact only if the files were read in full. Otherwise it is an upper bound. The dbs of the members
+    named in ``without`` are not used as a base.
+    """
+    merged = []
 
     def where(name: str) -> tuple[Connection, str]:
         member = _named(members, name)
         return connection_of(member), member.wal.wal_dir if member.wal else member.wal_dir
 
     for route in merge_plan.routes(members, without, forks):
-        tail = None
+        replay = None
         if in_full:
-            tail = _exact(route, members, where)
+            replay = _exact(route, members, where)
         else:
             _expect(route, where)
-        found.append(
+        merged.append(
             MergedLog(
                 follows=route.follows,
                 base=route.base.name if route.base else "",
                 pieces=route.pieces,
-                tail=tail or _bound(route, members),
+                tail=replay or _bound(route, members),
             )
         )
-    return tuple(found)
+    return tuple(merged)
 
 
 def fetch(pieces: Iterable[WalSlice], where: WalLocator) -> Iterator[tuple[bytes, ...]]:
-    """The entries of some pieces, encoded, a few megabytes at a time. Raises RequorumError when one cannot be had."""
-    for piece in pieces:
-        host, wal_dir = where(piece.member)
-        wal_dir = piece.wal_dir or wal_dir
-        first = piece.first
-        while first <= piece.last:
+    """Yield the encoded entries of the slices in batches of a few megabytes. Raises RequorumError if one is unreadable."""
+    for wal_slice in pieces:
+        host, wal_dir = where(wal_slice.member)
+        wal_dir = wal_slice.wal_dir or wal_dir
+        first = wal_slice.first
+        while first <= wal_slice.last:
             try:
-                some = host.call(wal.entries, wal_dir, first, piece.last, AT_ONCE)
+                batch = host.call(wal.entries, wal_dir, first, wal_slice.last, AT_ONCE)
             except (EtcdFileError, OSError) as err:
-                raise RequorumError(f"{piece.member}: its log cannot be read any more: {err}") from err
-            if not some:
-                raise RequorumError(f"{piece.member}: entry {first} of {wal_dir} cannot be read any more")
-            yield some
-            first += len(some)
+                raise RequorumError(f"{wal_slice.member}: the WAL can no longer be read: {err}") from err
+            if not batch:
+                raise RequorumError(f"{wal_slice.member}: entry {first} in {wal_dir} can no longer be read")
+            yield batch
+            first += len(batch)
 
 
 def brought(pieces: Iterable[WalSlice], where: WalLocator, most: int) -> tuple[bytes, ...] | None:
-    """The entries of some pieces, encoded; None where they are more than ``most`` bytes. Raises RequorumError when one cannot be
-    had."""
-    found: list[bytes] = []
+    """Return the encoded entries of the slices, or None if they exceed ``max_bytes``.
+
+    Raises RequorumError if an entry is unreadable.
+    """
+    entries: list[bytes] = []
     size = 0
-    for some in fetch(pieces, where):
-        found += some
-        size += sum(map(len, some))
+    for batch in fetch(pieces, where):
+        entries += batch
+        size += sum(map(len, batch))
         if size > most:
             return None
-    return tuple(found)
+    return tuple(entries)
 
 
 def _named(members: Sequence[MemberEvidence], name: str) -> MemberEvidence:
     return next(member for member in members if member.name == name)
 
 
-def _exact(route: Route, members: Sequence[MemberEvidence], where: WalLocator) -> ReplayResult | None:
-    """A simulated replay where the base lies; None where that cannot be done."""
+def _exact(route: Route, members: Sequence[MemberEvidence], locate_wal: WalLocator) -> ReplayResult | None:
+    """Simulate the replay on the base db's host. Return None if that is not possible."""
     base = route.base or _named(members, route.follows)
     if route.base is not None and not (base.readable_db and base.readable_db.status):
         return None
-    host, wal_dir = where(base.name)
+    host, wal_dir = locate_wal(base.name)
     if not host.has_python:
         return None
-    own = tuple((piece.first, piece.last) for piece in route.pieces if piece.member == base.name)
+    own_ranges = tuple((wal_slice.first, wal_slice.last) for wal_slice in route.pieces if wal_slice.member == base.name)
     db = base.readable_db.path if route.base is not None and base.readable_db else ""
     try:
-        elsewhere = brought([piece for piece in route.pieces if piece.member != base.name], where, MOST)
-        if elsewhere is None:
+        fetched = brought([wal_slice for wal_slice in route.pieces if wal_slice.member != base.name], locate_wal, MOST)
+        if fetched is None:
             return None
-        tail = host.call(data_dir.replay, db, wal_dir, own, elsewhere, route.from_index)
+        replay = host.call(data_dir.replay, db, wal_dir, own_ranges, fetched, route.from_index)
     except RequorumError:
         return None
-    return None if isinstance(tail, Unknown) or tail.to_index != route.to_index else tail
+    return None if isinstance(replay, Unknown) or replay.to_index != route.to_index else replay
 
 
-def _expect(route: Route, where: WalLocator) -> None:
-    """Let the db that a route begins with be read in full with the replay in mind, should that come."""
-    elsewhere = [piece for piece in route.pieces if route.base is not None and piece.member != route.base.name]
-    if route.base is None or not elsewhere or route.base.readable_db is None:
+def _expect(route: Route, locate_wal: WalLocator) -> None:
+    """Tell the base db's host which entries will be replayed, so that its next full read collects the keys they need."""
+    peer_slices = [
+        wal_slice for wal_slice in route.pieces if route.base is not None and wal_slice.member != route.base.name
+    ]
+    if route.base is None or not peer_slices or route.base.readable_db is None:
         return
-    host, _ = where(route.base.name)
+    host, _ = locate_wal(route.base.name)
     with contextlib.suppress(RequorumError):
-        if host.has_python and (entries := brought(elsewhere, where, MOST_EXPECTED)) is not None:
+        if host.has_python and (entries := brought(peer_slices, locate_wal, MOST_EXPECTED)) is not None:
             host.call(data_dir.expect_replay, route.base.readable_db.path, entries)
 
 
 def _bound(route: Route, members: Sequence[MemberEvidence]) -> ReplayResult:
-    """Every entry that may be a write is counted as one."""
+    """Return an upper bound on the replay's result, counting every possible write as one revision."""
     writes = union()
-    for piece in route.pieces:
-        log = _named(members, piece.member).log
-        assert isinstance(log, LogEvidence)
-        told = within(log.possible_writes, piece.first, piece.last)
-        untold = within(
-            [IndexRange(first=piece.first, last=piece.last)], piece.first, min(piece.last, log.classified_above)
+    for wal_slice in route.pieces:
+        member_wal = _named(members, wal_slice.member).wal
+        assert member_wal
+        classified = within(member_wal.possible_writes, wal_slice.first, wal_slice.last)
+        unclassified = within(
+            [IndexRange(first=wal_slice.first, last=wal_slice.last)],
+            wal_slice.first,
+            min(wal_slice.last, member_wal.classified_above),
         )
-        writes = union(writes, told, minus(untold, told))
-    base = route.base.db if route.base is not None else None
+        writes = union(writes, classified, minus(unclassified, classified))
+    base = route.base.readable_db if route.base else None
     return ReplayResult(
         from_index=route.from_index,
         to_index=route.to_index,
         to_term=route.to_term,
-        revision=(base.revision if isinstance(base, DbEvidence) else 1) + count(writes),
+        revision=(base.revision if base else 1) + count(writes),
         writes=writes,
-        doubts=("counted without reading the whole db: guards, deletes and leases may make it less",),
+        doubts=(data_dir.UPPER_BOUND_DOUBT,),
     )

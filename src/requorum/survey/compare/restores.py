@@ -10,47 +10,45 @@ import dataclasses
 from collections.abc import Callable, Sequence
 
 from requorum.errors import RequorumError
-from requorum.evidence.model import DbEvidence, LogEvidence, MemberEvidence
+from requorum.evidence.model import MemberEvidence
 from requorum.hosts.connection import Connection
 from requorum.survey.readers import since_restore
 
 MOST_ENTRIES = 50_000
-"""A cluster that has written more since its restore keeps the bound."""
+"""The maximum number of entries to decode after a restore. A longer WAL keeps the coarse estimate."""
 
 
 def told(
     members: Sequence[MemberEvidence], connection_of: Callable[[MemberEvidence], Connection]
 ) -> Sequence[MemberEvidence]:
-    """The members, with all that restored ones have written since; as they are where all disks are of one cluster."""
+    """Return the members, adding the writes that each restored member has made since its restore.
+
+    If all disks belong to the same cluster, return the members unchanged.
+    """
     clusters = {member.wal.cluster_id for member in members if member.wal}
     return [_told(member, connection_of(member)) for member in members] if len(clusters - {0}) > 1 else members
 
 
 def _told(member: MemberEvidence, connection: Connection) -> MemberEvidence:
-    log, db = member.log, member.db
-    if (
-        not isinstance(log, LogEvidence)
-        or not isinstance(db, DbEvidence)
-        or not log.restored_at
-        or not connection.has_python
-    ):
+    wal, db = member.wal, member.sound_db
+    if wal is None or db is None or not wal.restored_at or not connection.has_python:
         return member
-    if not db.sound or log.last_index - log.restored_at > MOST_ENTRIES:
+    if wal.last_index - wal.restored_at > MOST_ENTRIES:
         return member
     try:
-        found = connection.call(since_restore.since, log.wal_dir, log.restored_at, db)
+        changes = connection.call(since_restore.since, wal.wal_dir, wal.restored_at, db)
     except RequorumError:
         return member
-    if found is None:
+    if changes is None:
         return member
     return dataclasses.replace(
         member,
-        db=dataclasses.replace(db, bumped=found.bumped, restored_revision=found.restored_revision),
+        db=dataclasses.replace(db, bumped=changes.bumped, restored_revision=changes.restored_revision),
         log=dataclasses.replace(
-            log,
-            classified_above=min(log.classified_above, log.restored_at),
-            possible_writes=found.possible_writes,
-            compactions=found.compactions,
-            shared_changes=found.shared_changes,
+            wal,
+            classified_above=min(wal.classified_above, wal.restored_at),
+            possible_writes=changes.possible_writes,
+            compactions=changes.compactions,
+            shared_changes=changes.shared_changes,
         ),
     )

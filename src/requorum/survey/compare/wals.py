@@ -1,8 +1,8 @@
-"""Compare what the members' logs hold, not what they say of it: the same index and term must hold the same bytes.
+"""Compare the contents of the members' WALs. Entries with the same index and term must be identical.
 
-Whoever read a log (its host, unless that has no Python) sums keyed hashes of entries over the ranges that several logs hold;
-the sums are compared, and where they differ the range is cut in parts until the first entry that differs is known. Entries go
-nowhere.
+The machine that read a WAL sums keyed hashes of its entries over each range that several WALs share. That is the
+member's host, unless it has no Python. A range whose sums differ is split repeatedly until the first differing entry is
+found. No entries are transferred for this.
 """
 
 import itertools
@@ -15,22 +15,22 @@ from requorum.hosts.connection import Connection
 from requorum.survey.readers import data_dir
 
 PARTS = 16
-"""Into so many parts a range that differs is cut at a time."""
+"""The number of parts into which a differing range is split in each round."""
 ConnectionOf = Callable[[MemberEvidence], Connection]
 Range = tuple[int, int]
 _Sums = dict[str, tuple[int | None, ...]]
 
 
 def forks(members: Sequence[MemberEvidence], connection_of: ConnectionOf) -> tuple[Fork, ...]:
-    """Where the histories of the members of each cluster part, under the same index and term."""
+    """Return the fork points at which members of one cluster have different entries with the same index and term."""
     clusters = sorted({member.wal.cluster_id for member in members if member.wal})
-    found: list[Fork] = []
+    fork_points: list[Fork] = []
     for cluster in clusters:
-        found += _forks(
+        fork_points += _forks(
             [member for member in members if member.wal and member.wal.cluster_id == cluster],
             connection_of,
         )
-    return tuple(found)
+    return tuple(fork_points)
 
 
 def _forks(group: Sequence[MemberEvidence], connection_of: ConnectionOf) -> list[Fork]:
@@ -40,29 +40,29 @@ def _forks(group: Sequence[MemberEvidence], connection_of: ConnectionOf) -> list
         if _differ(holders, (first, last), connection_of):
             fork = _first(holders, (first, last), term, connection_of)
             rest = [member for member in group if not any(member.name in names for names in fork.groups)]
-            out = [fork]
+            fork_points = [fork]
             for names in fork.groups:
-                out += _forks([*(member for member in group if member.name in names), *rest], connection_of)
-            return out
+                fork_points += _forks([*(member for member in group if member.name in names), *rest], connection_of)
+            return fork_points
     return []
 
 
 def _shared(group: Sequence[MemberEvidence]) -> list[tuple[int, int, int, list[MemberEvidence]]]:
-    """The ranges of one term that the same two or more logs hold, in order."""
-    cuts = set()
+    """Return ``(first, last, term, members)`` for each range of one term that two or more WALs share, in index order."""
+    boundaries = set()
     for member in group:
-        for run in _log(member).runs:
-            cuts |= {run.first, run.last + 1}
-    edges = sorted(cuts)
-    out = []
-    for first, behind in itertools.pairwise(edges):
+        for term_range in _log(member).runs:
+            boundaries |= {term_range.first, term_range.last + 1}
+    edges = sorted(boundaries)
+    ranges = []
+    for first, stop in itertools.pairwise(edges):
         holders: dict[int, list[MemberEvidence]] = defaultdict(list)
         for member in group:
-            for run in _log(member).runs:
-                if run.first <= first and behind - 1 <= run.last:
-                    holders[run.term].append(member)
-        out += [(first, behind - 1, term, some) for term, some in holders.items() if len(some) > 1]
-    return out
+            for term_range in _log(member).runs:
+                if term_range.first <= first and stop - 1 <= term_range.last:
+                    holders[term_range.term].append(member)
+        ranges += [(first, stop - 1, term, members) for term, members in holders.items() if len(members) > 1]
+    return ranges
 
 
 def _log(member: MemberEvidence) -> LogEvidence:
@@ -71,32 +71,32 @@ def _log(member: MemberEvidence) -> LogEvidence:
 
 
 def _sums(holders: Sequence[MemberEvidence], ranges: Sequence[Range], connection_of: ConnectionOf) -> _Sums:
-    out: _Sums = {}
+    sums: _Sums = {}
     for member in holders:
         try:
-            out[member.name] = connection_of(member).call(data_dir.sums, _log(member).wal_dir, tuple(ranges))
+            sums[member.name] = connection_of(member).call(data_dir.sums, _log(member).wal_dir, tuple(ranges))
         except RequorumError:
             continue
-    return out
+    return sums
 
 
-def _differ(holders: Sequence[MemberEvidence], where: Range, connection_of: ConnectionOf) -> bool:
-    sums = {values[0] for values in _sums(holders, [where], connection_of).values()} - {None}
+def _differ(holders: Sequence[MemberEvidence], index_range: Range, connection_of: ConnectionOf) -> bool:
+    sums = {values[0] for values in _sums(holders, [index_range], connection_of).values()} - {None}
     return len(sums) > 1
 
 
-def _first(holders: Sequence[MemberEvidence], where: Range, term: int, connection_of: ConnectionOf) -> Fork:
-    """The first entry in a range that is not the same on all its holders, and who holds what of it."""
-    ranges, fork = [where], Fork(index=where[0], term=term, groups=())
+def _first(holders: Sequence[MemberEvidence], index_range: Range, term: int, connection_of: ConnectionOf) -> Fork:
+    """Find the first entry in a range that differs between members, and group the members by its content."""
+    ranges, fork = [index_range], Fork(index=index_range[0], term=term, groups=())
     while True:
         sums = _sums(holders, ranges, connection_of)
-        differ = [n for n in range(len(ranges)) if len({values[n] for values in sums.values()} - {None}) > 1]
-        if not differ:
-            return fork  # one of them does not answer any more
-        first, last = ranges[differ[0]]
+        differing = [n for n in range(len(ranges)) if len({values[n] for values in sums.values()} - {None}) > 1]
+        if not differing:
+            return fork  # a host has stopped responding
+        first, last = ranges[differing[0]]
         groups: dict[int, list[str]] = defaultdict(list)
         for name, values in sums.items():
-            value = values[differ[0]]
+            value = values[differing[0]]
             if value is not None:
                 groups[value].append(name)
         fork = Fork(index=first, term=term, groups=tuple(sorted(tuple(sorted(group)) for group in groups.values())))

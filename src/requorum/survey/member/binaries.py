@@ -1,4 +1,4 @@
-"""Which of etcd's programs are at hand for a member: on its host, in its container, or in its image only."""
+"""Find the etcd binaries for a member, on its host or in its container."""
 
 import os
 from collections.abc import Sequence
@@ -15,14 +15,18 @@ from requorum.hosts.system import commands, cri, processes
 
 
 def find(connection: Connection, deployment: Deployment, config: MemberConfig) -> Binaries | Unknown:
-    """etcd's programs on a host: beside the etcd that its unit runs, then on the usual path; of one that runs in a container,
-    those in there, where the host has none."""
-    own = [deployment.programs_in] if deployment.programs_in else []
+    """Return the etcd binaries for a member, or the reason why none were found.
+
+    Search the directory of the deployment's own etcd first, then the standard path. If a containerized member has no
+    matching binaries on its host, search its container.
+    """
+    own_directories = [deployment.programs_in] if deployment.programs_in else []
     try:
-        etcd_binaries = connection.call(binaries.find, [*own, *commands.PATH.split(":")])
+        etcd_binaries = connection.call(binaries.find, [*own_directories, *commands.PATH.split(":")])
         if deployment.image and not _fits(etcd_binaries, deployment):
             raise RequorumError(
-                f"etcd in {etcd_binaries.folder} is {etcd_binaries.version}, that of its image {deployment.version}"
+                f"etcd in {etcd_binaries.folder} is version {etcd_binaries.version}, but the member's image has "
+                f"{deployment.version}"
             )
         return etcd_binaries
     except Unreachable:
@@ -38,31 +42,37 @@ def _fits(etcd_binaries: Binaries, deployment: Deployment) -> bool:
 
 
 def _tools_in_container(
-    connection: Connection, deployment: Deployment, config: MemberConfig, why: str
+    connection: Connection, deployment: Deployment, config: MemberConfig, reason: str
 ) -> Binaries | Unknown:
-    """They are run from where the host sees the container's files: nothing is copied for a survey. Only of what holds the
-    member's own files: any other container may call what it likes etcd."""
+    """Find the binaries in the member's running container, through ``/proc``, so that a survey copies nothing.
+
+    Only a process that has the member's files open is trusted, because any container can name a binary ``etcd``.
+    """
     for holder in connection.call(processes.holders_of, [Path(config.data_dir), Path(config.wal_dir)]):
         if os.path.basename(holder.command.split(" ")[0]) != "etcd":
             continue
-        inside = [f"/proc/{holder.pid}/root{place}" for place in cri.IN_IMAGE]
+        directories = [f"/proc/{holder.pid}/root{directory}" for directory in cri.IN_IMAGE]
         try:
-            etcd_binaries = connection.call(binaries.find, inside, of_image=True)
+            etcd_binaries = connection.call(binaries.find, directories, of_image=True)
         except RequorumError as err:
-            why = err.message
+            reason = err.message
             continue
         if _fits(etcd_binaries, deployment):
             return etcd_binaries
-    return Unknown(code="skipped", unknown=f"{why}; they are taken out of the image {deployment.image}")
+    return Unknown(
+        code="skipped", unknown=f"{reason}; a recovery extracts the binaries from the image {deployment.image}"
+    )
 
 
 def version_of_images(members: Sequence[MemberEvidence]) -> str:
-    """etcd's version by the images that it runs in, by what their dbs were last written with where no tag tells; empty where
-    there are none."""
-    inside = [member for member in members if member.known_deployment and member.known_deployment.image]
-    named = [member.known_deployment.version for member in inside if member.known_deployment]
-    written = [member.readable_db.cluster_version for member in inside if member.readable_db]
-    known = [version for version in named if version] or [
-        version for version in written if version and not version.startswith("3.0.")
+    """Return the highest etcd version among containerized members, or an empty string if it is unknown.
+
+    The version comes from the image tags. If no tag has one, it comes from the cluster version in the dbs.
+    """
+    containerized = [member for member in members if member.known_deployment and member.known_deployment.image]
+    from_tags = [member.known_deployment.version for member in containerized if member.known_deployment]
+    from_dbs = [member.readable_db.cluster_version for member in containerized if member.readable_db]
+    candidates = [version for version in from_tags if version] or [
+        version for version in from_dbs if version and not version.startswith("3.0.")
     ]
-    return max(known, key=versions.numbers, default="")
+    return max(candidates, key=versions.numbers, default="")

@@ -1,9 +1,10 @@
-"""Copies, on this machine, of the dbs and WALs of hosts without Python, so that they are read as thoroughly as any other.
+"""Copy the dbs and WALs of hosts without Python to this machine, so that they can be read in full.
 
-A copy is a file without a name, in a directory of mode 0700. The kernel frees it when this process ends, even by SIGKILL. The
-readers need paths, so the directory mirrors the host's paths with links into ``/proc``. Nothing that is copied is executed.
+Each copy is an unlinked file in a directory with mode 0700. The kernel frees it when this process exits, even on
+SIGKILL. The readers need paths, so the directory mirrors the host's paths with symlinks into ``/proc``. Copied files
+are never executed.
 
-macOS has no such links. There a copy has a name, and outlives a SIGKILL until the run is resumed or rolled back.
+macOS has no ``/proc``, so it uses named files. After a SIGKILL, they remain until the run is resumed or rolled back.
 """
 
 import contextlib
@@ -29,7 +30,7 @@ from requorum.hosts.transfer import BLOCK, Tell
 P = ParamSpec("P")
 T = TypeVar("T")
 
-ROOM_HINT = "make room there, or set REQUORUM_STATE_DIR to a directory that has room"
+ROOM_HINT = "free up space on this machine, or set REQUORUM_STATE_DIR to a directory with enough space"
 _READERS = (
     "requorum.survey.readers.data_dir",
     "requorum.survey.readers.wal",
@@ -40,7 +41,7 @@ _READERS = (
 """The modules whose functions read only the files that their arguments name."""
 _WANTED = re.compile(r"db|[0-9a-f-]+\.(snap|snap\.db|wal|wal\.broken[\w.]*)")
 _LIST = 'cd -- "$1" 2>/dev/null || exit 0; echo; exec find -L . -maxdepth 1 -type f -printf "%s %T@ %f\\n"'
-"""Prints nothing for a directory that is not there; else an empty line, and then its files."""
+"""A script that prints an empty line followed by a directory's files. It prints nothing if the directory is missing."""
 _ROW = re.compile(r"(\d{1,15}) (-?\d{1,12}(?:\.\d+)?) (.+)")
 _LIST_SECONDS = 60.0
 
@@ -56,17 +57,17 @@ class _Stamp:
 
 
 class Copies:
-    """The copies of one run. They are kept from step to step, until :meth:`close`."""
+    """The local copies of host files for one run. They are kept across steps until :meth:`close` is called."""
 
     def __init__(self) -> None:
         self._mirrors: dict[str, Mirror] = {}
         self._cleanup = contextlib.ExitStack()
-        self._gate = threading.Lock()
+        self._lock = threading.Lock()
         weakref.finalize(self, self._cleanup.close)
 
     def mirror(self, host: Connection, directory: Path, tell: Tell) -> "Mirror":
-        """Return the copies of a host, which are kept below ``directory``. The first call empties that directory."""
-        with self._gate:
+        """Return a host's mirror, creating it under ``directory`` if needed. The first call empties that directory."""
+        with self._lock:
             if not self._mirrors:
                 files.remove_made(directory)
                 files.make_dir(directory)
@@ -77,14 +78,14 @@ class Copies:
             return self._mirrors[host.name]
 
     def close(self) -> None:
-        """Remove every copy, and the directory."""
-        with self._gate:
+        """Remove all copies and their directory."""
+        with self._lock:
             self._cleanup.close()
             self._mirrors.clear()
 
 
 class Mirror:
-    """A connection that reads etcd's files from the copies made so far, and passes every other call to its host."""
+    """A connection that reads etcd's files from local copies and forwards all other calls to the host."""
 
     local = False
     has_python = True
@@ -95,13 +96,13 @@ class Mirror:
         self.host = host
         self.credentials = host.credentials
         self._root = root
-        self._tell = tell
+        self._on_progress = tell
         self._files: dict[Path, tuple[_Stamp, IO[bytes]]] = {}
-        self._gate = threading.Lock()
+        self._lock = threading.Lock()
         files.make_dir(root)
 
     def path(self, on_host: str | Path) -> Path:
-        """Return where the copy of a host's path is. No path leads out of the mirror."""
+        """Return the local path for a path on the host. The result is always inside the mirror."""
         return self._root / os.path.normpath(f"/{on_host}").lstrip("/")
 
     def copy_directory(self, directory: str) -> None:
@@ -115,13 +116,13 @@ class Mirror:
         directory, name = os.path.split(path)
         stamp = self._list(directory).get(name)
         if stamp is None:
-            raise Unreadable(f"{self.name}: {path}: there is no such file")
+            raise Unreadable(f"{self.name}: {path}: no such file")
         self._copy(str(path), stamp)
         return self.path(path)
 
     @contextlib.contextmanager
     def unnamed_file(self) -> Iterator[tuple[IO[bytes], str]]:
-        """Yield an empty file that is as private as a copy, and a path that opens it."""
+        """Yield an empty, private temporary file and a path that opens it."""
         with _private_file(self._root) as file:
             yield file, _path_of(file)
 
@@ -138,7 +139,7 @@ class Mirror:
     def _copy(self, path: str, stamp: _Stamp) -> None:
         """Copy a file, unless its copy is still current."""
         link = self.path(path)
-        with self._gate:
+        with self._lock:
             if link in self._files:
                 if self._files[link][0] == stamp:
                     return
@@ -146,8 +147,8 @@ class Mirror:
                 link.unlink()
             if (free := files.free_bytes(self._root)) < stamp.size:
                 raise RequorumError(
-                    f"no room on this machine for a copy of {self.name}:{path}: {stamp.size} bytes needed, {free} free in "
-                    f"{self._root.parent}",
+                    f"not enough space on this machine to copy {self.name}:{path}: {stamp.size} bytes needed, "
+                    f"{free} free in {self._root.parent}",
                     code="no-space",
                     hint=ROOM_HINT,
                 )
@@ -164,14 +165,14 @@ class Mirror:
             with self.host.read_from(path, 0) as stream:
                 while block := stream.read(BLOCK):
                     if file.tell() + len(block) > size:
-                        raise RequorumError(f"{self.name}: {path} grew while it was copied")
+                        raise RequorumError(f"{self.name}: {path} grew while it was being copied")
                     if block == bytes(len(block)):
                         file.seek(len(block), os.SEEK_CUR)  # most of a WAL's last segment is preallocated
                     else:
                         file.write(block)
-                    self._tell(self.name, file.tell(), size)
+                    self._on_progress(self.name, file.tell(), size)
             if file.tell() < size:
-                raise RequorumError(f"{self.name}: {path} broke off at {file.tell()} of {size} bytes")
+                raise RequorumError(f"{self.name}: the transfer of {path} stopped after {file.tell()} of {size} bytes")
         except RequorumError:
             self._require_readable(path, size)
             raise
@@ -179,16 +180,21 @@ class Mirror:
         file.flush()
 
     def _require_readable(self, path: str, size: int) -> None:
-        """Tell a failing disk from a failed transfer: only the first says something about the file."""
+        """Raise Unreadable if the host itself cannot read the file. This distinguishes a failing disk from a failed
+        transfer.
+        """
         try:
             self.host.call(commands.run, ["cksum", "--", path], seconds=timeouts.seconds_for(size))
         except commands.ProgramError as err:
             raise Unreadable(f"{self.name}: {path} cannot be read: {err}") from err
 
     def call(self, function: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
-        """Run a reader here, on the copies. Its result and its errors name the host's paths."""
-        reads = function.__module__ in _READERS or function is commands.stamp_of
-        if not reads or timeouts.is_composite(function):
+        """Run a file reader locally on the copies, or any other function on the host.
+
+        Results and errors contain the host's paths, not the local ones.
+        """
+        is_reader = function.__module__ in _READERS or function is commands.stamp_of
+        if not is_reader or timeouts.is_composite(function):
             return self.host.call(function, *args, **kwargs)
         try:
             result: T = _mapped(function(*_mapped(args, self._to_copy), **kwargs), self._to_host)
@@ -203,15 +209,15 @@ class Mirror:
         return text.replace(str(self._root), "")
 
     def read_from(self, path: str, offset: int) -> "contextlib.AbstractContextManager[IO[bytes]]":
-        """Read the host's file."""
+        """Open a file on the host for reading, starting at ``offset``."""
         return self.host.read_from(path, offset)
 
     def append_to(self, path: str) -> "contextlib.AbstractContextManager[IO[bytes]]":
-        """Append to the host's file."""
+        """Open a file on the host for appending."""
         return self.host.append_to(path)
 
     def hold(self, path: str) -> None:
-        """Take the host's lock."""
+        """Acquire the lock at ``path`` on the host."""
         self.host.hold(path)
 
     def close(self) -> None:
@@ -221,7 +227,7 @@ class Mirror:
 
 
 class Mirrored(Connections):
-    """The same connections, with a mirror in place of some hosts."""
+    """A set of connections in which some hosts are replaced by their mirrors."""
 
     def __init__(self, connections: Connections, mirrors: Mapping[str, Mirror]) -> None:
         super().__init__({})
@@ -232,7 +238,7 @@ class Mirrored(Connections):
         return self._mirrors.get(name) or self._connections[name]
 
     def names(self) -> list[str]:
-        """Return every host."""
+        """Return the names of all hosts."""
         return self._connections.names()
 
 
@@ -244,22 +250,22 @@ def _private_file(directory: Path) -> IO[bytes]:
 
 
 def _path_of(file: IO[bytes]) -> str:
-    """Return a path that also opens the file in a fork, which closes the descriptors that it inherits."""
+    """Return a path to the open file that also works in a forked child that has closed its inherited descriptors."""
     return f"/proc/{os.readlink('/proc/self')}/fd/{file.fileno()}" if capabilities.has_proc() else file.name
 
 
-def _mapped(value: Any, change: Callable[[str], str]) -> Any:
+def _mapped(value: Any, convert: Callable[[str], str]) -> Any:
     """Return a value with ``change`` applied to each of its strings and paths."""
     if isinstance(value, str):
-        return change(value)
+        return convert(value)
     if isinstance(value, Path):
-        return Path(change(str(value)))
+        return Path(convert(str(value)))
     if isinstance(value, list | tuple):
-        return type(value)(_mapped(item, change) for item in value)
+        return type(value)(_mapped(item, convert) for item in value)
     if isinstance(value, dict):
-        return {key: _mapped(item, change) for key, item in value.items()}
+        return {key: _mapped(item, convert) for key, item in value.items()}
     if dataclasses.is_dataclass(value) and not isinstance(value, type):
         return type(value)(
-            **_mapped({item.name: getattr(value, item.name) for item in dataclasses.fields(value)}, change)
+            **_mapped({item.name: getattr(value, item.name) for item in dataclasses.fields(value)}, convert)
         )
     return value

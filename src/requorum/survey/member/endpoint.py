@@ -21,8 +21,8 @@ T = TypeVar("T")
 
 CALL_SECONDS = 10.0
 CREDENTIALS_HINT = (
-    "supply the credentials of an etcd user with the root role: --etcd-password-file FILE, --ask-etcd-pass, or "
-    "--etcd-cert FILE with --etcd-key FILE"
+    "supply the credentials of an etcd user with the root role: `--etcd-password-file FILE`, "
+    "`--ask-etcd-pass`, or `--etcd-cert FILE` with `--etcd-key FILE`"
 )
 
 
@@ -47,7 +47,7 @@ class Endpoint:
 
     @property
     def flags(self) -> list[str]:
-        """etcdctl's flags."""
+        """The etcdctl flags for the member's endpoint and TLS files."""
         return client.client_flags(self.config.endpoint, self.config.ca, self.config.cert, self.config.key)
 
     def json(self, words: Sequence[str], seconds: float = CALL_SECONDS, *, log_in: bool = True) -> Any:
@@ -67,7 +67,7 @@ class Endpoint:
             if not output.denial(err.detail):
                 raise
             if login is None:
-                text = f"authentication is enabled, and {self.name} denies the request without credentials"
+                text = f"authentication is enabled, and {self.name} denied the request without credentials"
                 raise Denied(text, hint=CREDENTIALS_HINT) from err
         if self.host.local:
             login = replace(login, pem="")
@@ -77,14 +77,17 @@ class Endpoint:
             reason = output.denial(err.detail) or self._certificate_fault(login)
             if not reason:
                 raise
-            text = f"authentication is enabled, and {self.name} denies the request with {login.label}: {reason}"
+            text = f"authentication is enabled, and {self.name} denied the request with {login.label}: {reason}"
             raise Denied(text, hint=CREDENTIALS_HINT, code="auth-failed") from err
 
     def _certificate_fault(self, login: Credentials) -> str:
-        """Return why the operator's certificate cannot connect although the member's can. etcdctl shows only a timeout."""
+        """Return an explanation if the member's certificate can connect but the operator's cannot, or an empty string.
+
+        etcdctl itself reports only a timeout in this case.
+        """
         if login.password or not (fault := self._connection_fault(login)) or self._connection_fault(None):
             return ""
-        return f"it cannot be read, or etcd does not trust it ({fault})"
+        return f"the certificate cannot be read, or etcd does not trust it ({fault})"
 
     def _connection_fault(self, login: Credentials | None) -> str:
         words = ["endpoint", "status"]

@@ -1,6 +1,7 @@
-"""Probe a member's health and role: over HTTP, which is cheap, and with etcdctl if that probe fails.
+"""Probe a member's health and role over HTTP, which is cheap, and fall back to etcdctl.
 
-HTTP fails on a host without Python, with ``listen-client-http-urls``, and where Python rejects a certificate that Go accepts.
+HTTP fails if the host has no Python, if ``listen-client-http-urls`` is set, or if Python rejects a certificate that Go
+accepts.
 """
 
 from collections.abc import Callable
@@ -16,12 +17,18 @@ from requorum.hosts.system import commands, net
 from requorum.survey.member.endpoint import Denied, Endpoint
 
 FindBinaries = Callable[[], Binaries | Unknown]
-"""Called only if etcdctl is needed: finding it in a container takes time."""
+"""A function that finds the etcd binaries. It is called only if etcdctl is needed, because searching a container is
+slow.
+"""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Health:
-    """Whether a member was seen to serve with a quorum. If not, ``reason`` gives the result of each probe."""
+    """The result of a health check.
+
+    - ``serving``: the member was observed serving requests with quorum.
+    - ``reason``: the result of each probe, if the check failed.
+    """
 
     serving: bool
     reason: str = ""
@@ -32,13 +39,17 @@ def check(host: Connection, config: MemberConfig, find: FindBinaries) -> Health:
     try:
         if host.call(net.healthy, config.endpoint, config.ca, config.cert, config.key):
             return Health(serving=True)
-        return Health(serving=False, reason=f"nothing listens at {config.endpoint}, or the member has no leader")
+        return Health(serving=False, reason=f"nothing is listening at {config.endpoint}, or the member has no leader")
     except OSError as err:
         failure = err.strerror
     if not host.call(net.answers, config.endpoint):
-        return Health(serving=False, reason=f"nothing listens at {config.endpoint}")
-    tools = find()
-    fault = tools.unknown if isinstance(tools, Unknown) else read_fault(Endpoint(host=host, tools=tools, config=config))
+        return Health(serving=False, reason=f"nothing is listening at {config.endpoint}")
+    binaries = find()
+    fault = (
+        binaries.unknown
+        if isinstance(binaries, Unknown)
+        else read_fault(Endpoint(host=host, tools=binaries, config=config))
+    )
     return Health(serving=not fault, reason=fault and f"{failure}; etcdctl: {fault}")
 
 
@@ -65,11 +76,13 @@ def measure(host: Connection, config: MemberConfig) -> metrics.Measured | Unknow
         page = host.call(net.metrics, config.endpoint, config.ca, config.cert, config.key)
     except OSError as err:
         return Unknown(code="no-answer", unknown=str(err.strerror))
-    return metrics.read(page) or Unknown(code="no-answer", unknown=f"{config.endpoint}/metrics lacks etcd's metrics")
+    return metrics.read(page) or Unknown(
+        code="no-answer", unknown=f"{config.endpoint}/metrics did not return the expected etcd metrics"
+    )
 
 
 def is_leader(host: Connection, config: MemberConfig, find: Callable[[], Binaries]) -> bool | Unknown:
-    """Return whether a running member is the leader, or why neither probe shows it."""
+    """Return whether a running member is the leader, or Unknown if both the metrics and the status request fail."""
     measured = measure(host, config)
     if not isinstance(measured, Unknown):
         return measured.is_leader

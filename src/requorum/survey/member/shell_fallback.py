@@ -1,9 +1,11 @@
-"""A member on a host that has no Python: its log is fetched and read here, of its db only the few pages that tell what it is.
-The log is compared with others' as any. The records of the db are compared only once a recovery has announced that it copies
-them (:mod:`requorum.survey.member.copies`).
+"""Survey a member whose host has no Python.
 
-What is fetched lies in a folder of mode 0700 on this machine, and is removed as soon as it is read. The db stays where it
-is: ``etcdutl snapshot status`` reads it in full there, once nothing runs on it.
+The WAL is fetched to this machine, then read and compared like any other. Only the pages that hold the db's metadata
+are fetched. The db's records are compared only after a recovery has announced that it will copy them (see
+:mod:`requorum.survey.member.copies`).
+
+Fetched files go into a directory with mode 0700 and are removed as soon as they are read. Once etcd has stopped,
+``etcdutl snapshot status`` reads the whole db on the host.
 """
 
 import dataclasses
@@ -44,13 +46,13 @@ from requorum.survey.readers import wal as wal_reader
 from requorum.survey.readers.disk_layout import Folder, Obstacle
 
 PAGES = 100
-"""At most so often pages of a db are fetched to learn what it is; it takes five to twenty."""
+"""The maximum number of rounds of page fetches for reading a db's metadata. Five to twenty are typical."""
 FIRST_PAGE = 16384
 TOGETHER = 4
-"""So many pages are fetched at a time: one may span several."""
+"""The number of consecutive pages to fetch at a time, because a bbolt page may have overflow pages."""
 STATUS_SECONDS = 1800.0
 LOGS = ("*.wal", "*.wal.broken*")
-"""A log's segments, and what they were before etcd repaired them by cutting."""
+"""The file name patterns of WAL segments, and of the copies that etcd saves before it truncates one."""
 
 
 def read_member(
@@ -63,60 +65,63 @@ def read_member(
     key: bytes = b"",
     live: bool = False,
 ) -> tuple[DbEvidence | Unknown, LogEvidence | Unknown, ReplayResult | Unknown]:
-    """As :func:`requorum.survey.readers.data_dir.read_member`, but the replay of the tail is a bound, as in a quick survey."""
-    there = datadir.layout_of(data_dir, wal_dir, inner)
-    work = Path(tempfile.mkdtemp(prefix="requorum-read-"))
+    """Return a member's db, WAL and replay result, using only a shell on the host.
+
+    The replay result is an upper bound, as in a quick survey.
+    """
+    remote = datadir.layout_of(data_dir, wal_dir, inner)
+    temp_dir = Path(tempfile.mkdtemp(prefix="requorum-read-"))
     try:
-        here = datadir.layout_of(str(work / "data"), str(work / "wal"))
-        os.makedirs(here.snap_dir)
-        os.makedirs(here.wal_dir)
-        failure = _fetch_logs(host, there, here)
-        db = _db(host, there.db, Path(here.db), in_full=in_full)
-        _, log, _ = data_dir_reader.read_member(here.data_dir, here.wal_dir, in_full=False, key=key, live=live)
+        local = datadir.layout_of(str(temp_dir / "data"), str(temp_dir / "wal"))
+        os.makedirs(local.snap_dir)
+        os.makedirs(local.wal_dir)
+        failure = _fetch_logs(host, remote, local)
+        db = _db(host, remote.db, Path(local.db), in_full=in_full)
+        _, wal, _ = data_dir_reader.read_member(local.data_dir, local.wal_dir, in_full=False, key=key, live=live)
         if failure is not None:
-            log = failure
-        tail = _tail(db, log)
+            wal = failure
+        replay = _tail(db, wal)
     finally:
-        shutil.rmtree(work, ignore_errors=True)
-    if isinstance(log, LogEvidence):
-        read = log.wal_dir
-        log = _renamed(log, {here.wal_dir: there.wal_dir, here.snap_dir: there.snap_dir})
-        data_dir_reader.hashes_moved(read, _name(host, log.wal_dir))
-    return db, log, tail
+        shutil.rmtree(temp_dir, ignore_errors=True)
+    if isinstance(wal, LogEvidence):
+        local_wal_dir = wal.wal_dir
+        wal = _renamed(wal, {local.wal_dir: remote.wal_dir, local.snap_dir: remote.snap_dir})
+        data_dir_reader.hashes_moved(local_wal_dir, _name(host, wal.wal_dir))
+    return db, wal, replay
 
 
-def _tail(db: DbEvidence | Unknown, log: LogEvidence | Unknown) -> ReplayResult | Unknown:
-    """Return what the fetched log adds to the db, counting every entry that may be a write as one."""
-    if not isinstance(db, DbEvidence) or not db.sound or not isinstance(log, LogEvidence):
-        return Unknown(code="undetermined", unknown="the db or the log cannot be read")
+def _tail(db: DbEvidence | Unknown, wal: LogEvidence | Unknown) -> ReplayResult | Unknown:
+    """Return an upper bound on what the fetched WAL adds to the db, counting every possible write as one revision."""
+    if not isinstance(db, DbEvidence) or not db.sound or not isinstance(wal, LogEvidence):
+        return Unknown(code="undetermined", unknown="the db or the WAL cannot be read")
     start = db.applied_index
     try:
-        read = waldir.read_log(log.wal_dir, keep_after=start, live=True)
+        contents = waldir.read_log(wal.wal_dir, keep_after=start, live=True)
     except EtcdFileError as err:
         return causes.unknown_of(err)
-    entries = [read.entries.get(index) for index in range(start + 1, read.readable_to(start + 1) + 1)]
-    whole = [entry for entry in entries if entry is not None]
-    if len(whole) < len(entries):
-        return Unknown(code="undetermined", unknown="the log does not reach back to the db")
-    writes = simulate.count_at_most(whole)
+    entries = [contents.entries.get(index) for index in range(start + 1, contents.readable_to(start + 1) + 1)]
+    readable = [entry for entry in entries if entry is not None]
+    if len(readable) < len(entries):
+        return Unknown(code="undetermined", unknown="the WAL lacks the entries that follow the db's applied index")
+    writes = simulate.count_at_most(readable)
     return ReplayResult(
         from_index=start,
-        to_index=start + len(whole),
-        to_term=whole[-1].term if whole else db.term,
+        to_index=start + len(readable),
+        to_term=readable[-1].term if readable else db.term,
         revision=db.revision + len(writes),
         writes=wal_reader.runs_of(writes),
-        doubts=("counted without reading the whole db: guards, deletes and leases may make it less",) if whole else (),
+        doubts=(data_dir_reader.UPPER_BOUND_DOUBT,) if readable else (),
     )
 
 
-def _fetch_logs(host: Shell, there: Layout, here: Layout) -> Unknown | None:
+def _fetch_logs(host: Shell, remote: Layout, local: Layout) -> Unknown | None:
     """Fetch the WAL and the .snap files. Return the reason if that fails."""
     try:
-        _fetch_files(host, there.wal_dir, here.wal_dir, *LOGS)
+        _fetch_files(host, remote.wal_dir, local.wal_dir, *LOGS)
     except EtcdFileError as err:
         return causes.unknown_of(err)
     try:
-        _fetch_files(host, there.snap_dir, here.snap_dir, "*.snap", "*.snap")
+        _fetch_files(host, remote.snap_dir, local.snap_dir, "*.snap", "*.snap")
     except EtcdFileError as err:
         # The WAL does not depend on the snap directory: without one it is read as a WAL that has no .snap file.
         return None if err.cause == "absent" else causes.unknown_of(err)
@@ -124,74 +129,75 @@ def _fetch_logs(host: Shell, there: Layout, here: Layout) -> Unknown | None:
 
 
 def _name(host: Shell, wal_dir: str) -> str:
-    """What a log on a host is called where logs of this machine go by their folder."""
+    """Return the cache key for a host's WAL. The host name keeps it distinct from local paths."""
     return f"{host.name}:{wal_dir}"
 
 
 def sums(host: Shell, wal_dir: str, ranges: tuple[tuple[int, int], ...]) -> tuple[int | None, ...]:
-    """As :func:`requorum.survey.readers.data_dir.sums`, of what was fetched."""
+    """Return the sum of the entry hashes for each index range of a WAL that was fetched earlier."""
     return data_dir_reader.sums(_name(host, wal_dir), ranges)
 
 
-def _fetch_files(host: Shell, source: str, target: str, pattern: str, other: str) -> None:
+def _fetch_files(host: Shell, source: str, target: str, pattern: str, other_pattern: str) -> None:
     """Fetch the files in ``source`` whose names match one of two patterns. Raises EtcdFileError."""
     script = connection.MUST_BE_READABLE + (
         'cd "$1" || exit 1; exec find . -maxdepth 1 \\( -name "$2" -o -name "$3" \\) -type f -print0 | '
         "tar --null -T - -S -cf -"
     )
-    status, raw, err = host.sh(script, source, pattern, other, seconds=600)
+    status, raw, err = host.sh(script, source, pattern, other_pattern, seconds=600)
     if status == connection.MISSING:
         raise EtcdFileError(source, os.strerror(errno.ENOENT), "absent")
     if status == connection.DENIED:
         raise EtcdFileError(source, os.strerror(errno.EACCES), "denied")
     if status:
-        why = err.splitlines()[-1] if err else "it cannot be read"
+        why = err.splitlines()[-1] if err else "the directory cannot be read"
         raise EtcdFileError(source, why, "denied" if commands.reports_denied(err) else "io-error")
     _unpack(raw, target)
 
 
 def _unpack(raw: bytes, target: str) -> None:
-    """Write the regular files of an archive into ``target``, by their base names: the host chooses no other path.
+    """Extract an archive's regular files into ``target`` by base name, so that the host cannot choose another path.
 
     tarfile's own filter is missing before Python 3.11.4, and Debian 12 has 3.11.2.
     """
-    with tarfile.open(fileobj=io.BytesIO(raw)) as packed:
-        for entry in packed:
+    with tarfile.open(fileobj=io.BytesIO(raw)) as archive:
+        for entry in archive:
             name = os.path.basename(entry.name)
             if entry.isreg() and name not in ("", ".", ".."):
                 path = os.path.join(target, name)
-                packed.makefile(entry, path)
-                packed.utime(entry, path)
+                archive.makefile(entry, path)
+                archive.utime(entry, path)
 
 
-def _db(host: Shell, path: str, here: Path, *, in_full: bool) -> DbEvidence | Unknown:
-    """What a db is: its pages are fetched as they are asked for, into a file that is otherwise empty."""
+def _db(host: Shell, path: str, local: Path, *, in_full: bool) -> DbEvidence | Unknown:
+    """Read a db's metadata by fetching pages on demand into a sparse local file."""
     try:
         size = int(host.do(connection.MUST_BE_READABLE + 'stat -L -c %s -- "$1"', path))
     except OSError as err:
         return Unknown(code=causes.code_of(err), unknown=f"{path}: {err.strerror}")
-    with here.open("wb") as file:
+    with local.open("wb") as file:
         file.truncate(size)
     fetched: set[int] = set()
-    if not _fetch(host, path, here, 0, 2 * FIRST_PAGE) and size:
+    if not _fetch(host, path, local, 0, 2 * FIRST_PAGE) and size:
         return Unknown(code="io-error", unknown=f"{path}: cannot be read at byte 0")
     for _ in range(PAGES):
         try:
-            with bbolt.Bolt(str(here)) as bolt:
-                page = bolt.meta.page_size
-            facts = dbfile.read_facts(str(here))
+            with bbolt.Bolt(str(local)) as bolt:
+                page_size = bolt.meta.page_size
+            facts = dbfile.read_facts(str(local))
         except EtcdFileError as err:
-            return Unknown(code=err.cause, unknown=str(err).replace(str(here), path))
-        wanted = {damage.offset // page for damage in facts.damage} - fetched
+            return Unknown(code=err.cause, unknown=str(err).replace(str(local), path))
+        wanted = {damage.offset // page_size for damage in facts.damage} - fetched
         if not wanted:
             break
         for number in wanted:
-            _fetch(host, path, here, number * page, TOGETHER * page)
+            _fetch(host, path, local, number * page_size, TOGETHER * page_size)
         fetched |= wanted
-    if _overtaken(host, path, here, facts):
-        here.unlink()  # the WAL must not be aligned with it either
+    if _overtaken(host, path, local, facts):
+        local.unlink()  # so that the WAL is not aligned with an inconsistent copy
         return Unknown(
-            code="changed", unknown=f"{path}: a running etcd changes it faster than it can be read without Python"
+            code="changed",
+            unknown=f"{path}: a running etcd is changing the db faster than it can be read without Python",
         )
     db = data_dir_reader.db_evidence(facts, None, facts.consistent_index)
     faults = tuple(dataclasses.replace(fault, path=path) for fault in db.faults)
@@ -200,28 +206,28 @@ def _db(host: Shell, path: str, here: Path, *, in_full: bool) -> DbEvidence | Un
 
 
 def read_user(host: Shell, path: str, name: str) -> users.User | None:
-    """Read a user as :func:`requorum.etcdfiles.mvcc.users.read_user` does, fetching only the pages that lead to it."""
-    with tempfile.TemporaryDirectory(prefix="requorum-read-") as work:
-        copy = Path(work, "db")
+    """Read an etcd user from a db on the host, fetching only the pages that are needed."""
+    with tempfile.TemporaryDirectory(prefix="requorum-read-") as temp_dir:
+        copy = Path(temp_dir, "db")
         if isinstance(db := _db(host, path, copy, in_full=False), Unknown):
             raise EtcdFileError(path, db.unknown, "failed")
         with bbolt.Bolt(str(copy)) as bolt:
-            page = bolt.meta.page_size
+            page_size = bolt.meta.page_size
         for _ in range(PAGES):
             try:
                 return users.read_user(str(copy), name)
             except EtcdFileError as err:
                 if not isinstance(err.__cause__, bbolt.BadPage):
                     break
-                _fetch(host, path, copy, err.__cause__.pgid * page, TOGETHER * page)
-    raise EtcdFileError(path, "its users cannot be read", "failed")
+                _fetch(host, path, copy, err.__cause__.pgid * page_size, TOGETHER * page_size)
+    raise EtcdFileError(path, "the users in the db cannot be read", "failed")
 
 
-def _overtaken(host: Shell, path: str, here: Path, facts: dbfile.DbFacts) -> bool:
-    """Return whether etcd may have reused pages while they were fetched, by the rule of :func:`dbfile.read_facts`."""
-    metas = here.with_name("metas")
+def _overtaken(host: Shell, path: str, local: Path, facts: dbfile.DbFacts) -> bool:
+    """Return whether etcd may have reused pages during the fetch. Uses the same rule as :func:`dbfile.read_facts`."""
+    metas = local.with_name("metas")
     with metas.open("wb") as file:
-        file.truncate(here.stat().st_size)
+        file.truncate(local.stat().st_size)
     _fetch(host, path, metas, 0, 2 * FIRST_PAGE)
     try:
         with bbolt.Bolt(str(metas)) as bolt:
@@ -232,22 +238,22 @@ def _overtaken(host: Shell, path: str, here: Path, facts: dbfile.DbFacts) -> boo
         metas.unlink()
 
 
-def _fetch(host: Shell, path: str, here: Path, offset: int, size: int) -> bool:
+def _fetch(host: Shell, path: str, local: Path, offset: int, size: int) -> bool:
     """Copy ``size`` bytes at ``offset`` into the local file. Return whether any arrived."""
     status, raw, _ = host.sh('tail -c "+$2" -- "$1" | head -c "$3"', path, offset + 1, size)
     if status == 0 and raw:
-        with here.open("r+b") as file:
+        with local.open("r+b") as file:
             file.seek(offset)
             file.write(raw)
     return status == 0 and bool(raw)
 
 
 def _checked(host: Shell, db: DbEvidence) -> DbEvidence:
-    """The full reading by ``etcdutl snapshot status``: page structure, hash, counts."""
+    """Return ``db`` with the hash and key count from ``etcdutl snapshot status``, which also checks the page structure."""
     try:
         status = _status(host, db.path)
     except (RequorumError, commands.ProgramError, ValueError, KeyError) as err:
-        return dataclasses.replace(db, checked=Unknown(code="failed", unknown=f"etcdutl could not read it: {err}"))
+        return dataclasses.replace(db, checked=Unknown(code="failed", unknown=f"etcdutl could not read the db: {err}"))
     checked = DbStatus(
         hash=f"{int(status['hash']):x}",
         revision=int(status["revision"]),
@@ -263,22 +269,22 @@ def _checked(host: Shell, db: DbEvidence) -> DbEvidence:
 def _status(host: Shell, path: str) -> Any:
     etcdutl = host.call(commands.which, "etcdutl", commands.PATH.split(":"))
     if etcdutl is None:
-        raise RequorumError("there is no etcdutl")
+        raise RequorumError("etcdutl was not found on the host")
     argv = [str(etcdutl), "snapshot", "status", path, "-w", "json"]
     return json.loads(host.call(commands.run, argv, seconds=STATUS_SECONDS).out)
 
 
-def _renamed(log: LogEvidence, names: dict[str, str]) -> LogEvidence:
-    """Evidence with the paths of the host in place of those here."""
+def _renamed(wal: LogEvidence, names: dict[str, str]) -> LogEvidence:
+    """Return the WAL evidence with local paths replaced by the host's paths."""
 
     def real(path: str) -> str:
-        for here, there in names.items():
-            path = path.replace(here, there)
+        for local, remote in names.items():
+            path = path.replace(local, remote)
         return path
 
-    faults = tuple(dataclasses.replace(fault, path=real(fault.path)) for fault in log.faults)
-    cut = dataclasses.replace(log.cut_off, path=real(log.cut_off.path)) if log.cut_off is not None else None
-    return dataclasses.replace(log, wal_dir=real(log.wal_dir), faults=faults, cut_off=cut)
+    faults = tuple(dataclasses.replace(fault, path=real(fault.path)) for fault in wal.faults)
+    cut = dataclasses.replace(wal.cut_off, path=real(wal.cut_off.path)) if wal.cut_off is not None else None
+    return dataclasses.replace(wal, wal_dir=real(wal.wal_dir), faults=faults, cut_off=cut)
 
 
 _PLACE = (
@@ -296,56 +302,59 @@ _FSTAB_IF_EMPTY = (
 
 
 def read_place(host: Shell, layout: Layout) -> DiskLayout | Unknown:
-    """As :func:`requorum.survey.readers.disk_layout.read_place`."""
-    named = [layout.data_dir, os.path.dirname(layout.snap_dir), layout.snap_dir, layout.wal_dir]
+    """Return a member's resolved directories and their free space, using only a shell on the host."""
+    paths = [layout.data_dir, os.path.dirname(layout.snap_dir), layout.snap_dir, layout.wal_dir]
     try:
-        lines = host.do(_PLACE, *named, f"({ownfiles.SNAP}|{ownfiles.WAL})").splitlines()
+        lines = host.do(_PLACE, *paths, f"({ownfiles.SNAP}|{ownfiles.WAL})").splitlines()
         rows = [lines[offset : offset + 5] for offset in range(0, 20, 5)]
         data, member, snap, wal = (
             Folder(path=path, volume=volume, root=root == "yes", linked=linked == "yes")
             for path, volume, root, linked, _ in rows
         )
-        free, wal_free = (host.call(files.free_bytes, Path(folder.path)) for folder in (snap, wal))
+        free, wal_free = (host.call(files.free_bytes, Path(directory.path)) for directory in (snap, wal))
         used, links = int(lines[20]) * 512, lines[21:]
     except (OSError, ValueError, IndexError) as err:
         return Unknown(code=causes.code_of(err), unknown=f"{layout.data_dir}: {err}")
-    obstacle = next(filter(None, (_not_mounted(host, folder) for folder in (snap, wal))), Obstacle())
-    for path, (real, _, _, _, odd) in zip(named, rows, strict=True):
-        if odd and not obstacle.why:
-            obstacle = disk_layout.leads_nowhere(path, real) if odd == "nowhere" else disk_layout.read_only(path)
+    obstacle = next(filter(None, (_not_mounted(host, directory) for directory in (snap, wal))), Obstacle())
+    for path, (real, _, _, _, problem) in zip(paths, rows, strict=True):
+        if problem and not obstacle.why:
+            obstacle = disk_layout.leads_nowhere(path, real) if problem == "nowhere" else disk_layout.read_only(path)
     if links and not obstacle.why:
         obstacle = disk_layout.is_link(links[0], host.do('readlink -m -- "$1"', links[0]).strip())
     return disk_layout.place_of(data, member, snap, wal, used=used, free=free, wal_free=wal_free, obstacle=obstacle)
 
 
-def _not_mounted(host: Shell, folder: Folder) -> Obstacle | None:
-    """That a folder is empty because its disk is not mounted."""
-    return disk_layout.not_mounted([folder], mounts.mount_points(host.do(_FSTAB_IF_EMPTY, folder.path)))
+def _not_mounted(host: Shell, directory: Folder) -> Obstacle | None:
+    """Return an obstacle if the directory is empty and its file system in /etc/fstab is not mounted."""
+    return disk_layout.not_mounted([directory], mounts.mount_points(host.do(_FSTAB_IF_EMPTY, directory.path)))
 
 
 def read_snapshot(host: Shell, path: str, name: str, *, in_full: bool) -> SnapshotEvidence:
-    """A snapshot file on such a host."""
-    work = Path(tempfile.mkdtemp(prefix="requorum-read-"))
+    """Read a snapshot file on a host without Python."""
+    temp_dir = Path(tempfile.mkdtemp(prefix="requorum-read-"))
     try:
-        return SnapshotEvidence(path=path, host=name, db=_db(host, path, work / "db", in_full=in_full))
+        return SnapshotEvidence(path=path, host=name, db=_db(host, path, temp_dir / "db", in_full=in_full))
     finally:
-        shutil.rmtree(work, ignore_errors=True)
+        shutil.rmtree(temp_dir, ignore_errors=True)
 
 
 def entries(host: Shell, wal_dir: str, first: int, last: int, at_most: int) -> tuple[bytes, ...]:
-    """As :func:`requorum.survey.readers.wal.entries`, but all at once: the log is fetched for it."""
-    work = Path(tempfile.mkdtemp(prefix="requorum-read-"))
-    folder, name = os.path.split(wal_dir) if waldir.is_broken_copy(wal_dir) else (wal_dir, "")
+    """Fetch a host's WAL and return the encoded entries ``first`` to ``last``.
+
+    ``max_bytes`` is ignored, because each call fetches the whole WAL.
+    """
+    temp_dir = Path(tempfile.mkdtemp(prefix="requorum-read-"))
+    directory, name = os.path.split(wal_dir) if waldir.is_broken_copy(wal_dir) else (wal_dir, "")
     try:
-        _fetch_files(host, folder, str(work), *LOGS)
-        return wal_reader.entries(str(work / name), first, last, 1 << 62)
+        _fetch_files(host, directory, str(temp_dir), *LOGS)
+        return wal_reader.entries(str(temp_dir / name), first, last, 1 << 62)
     finally:
-        shutil.rmtree(work, ignore_errors=True)
+        shutil.rmtree(temp_dir, ignore_errors=True)
 
 
 def register() -> None:
-    """Tell the plain shell how a survey is done over it."""
-    ours: dict[Callable[..., Any], Callable[..., Any]] = {
+    """Register this module's functions as the shell fallbacks for the survey's readers."""
+    fallbacks: dict[Callable[..., Any], Callable[..., Any]] = {
         data_dir_reader.read_member: read_member,
         disk_layout.read_place: read_place,
         data_dir_reader.read_snapshot: read_snapshot,
@@ -354,8 +363,8 @@ def register() -> None:
         wal_reader.entries: entries,
         data_dir_reader.sums: sums,
     }
-    connection.SHELL_FALLBACKS.update(ours)
+    connection.SHELL_FALLBACKS.update(fallbacks)
 
 
 def _facts(host: Shell, path: str) -> dbfile.DbFacts:
-    raise EtcdFileError(path, "there is no Python on its host to read it with", "no-python")
+    raise EtcdFileError(path, "the db cannot be read because the host has no Python", "no-python")

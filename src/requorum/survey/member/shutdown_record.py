@@ -1,4 +1,4 @@
-"""Where power-off certificates are kept: beside each member's data, and on the operator's machine."""
+"""Read and write shutdown records. Each member has one copy in its work directory and one on the operator's machine."""
 
 import contextlib
 from dataclasses import replace
@@ -18,18 +18,21 @@ from requorum.survey.readers import causes
 NAME = "power-off.json"
 
 
-def _copies(host: Connection, place: DiskLayout, config: MemberConfig) -> list[tuple[Connection, Path]]:
-    """The operator's copy is found by the member's configuration: a disk that was swapped tells another cluster id."""
-    here = state_folder() / "power-off" / f"{key_of(config.name, config.data_dir, *config.peer_urls)}.json"
-    return [(host, Path(place.work) / NAME), (LocalConnection(), here)]
+def _copies(host: Connection, layout: DiskLayout, config: MemberConfig) -> list[tuple[Connection, Path]]:
+    """Return the locations of a member's shutdown record, first on its host and then on this machine.
+
+    The local copy is keyed by the member's configuration, because a swapped disk would report a different cluster id.
+    """
+    local_path = state_folder() / "power-off" / f"{key_of(config.name, config.data_dir, *config.peer_urls)}.json"
+    return [(host, Path(layout.work) / NAME), (LocalConnection(), local_path)]
 
 
 def with_certificates(host: Connection, member: MemberEvidence) -> MemberEvidence:
-    """A member with the certificate that its host keeps, and the one that this machine keeps of it."""
+    """Return the member with the shutdown records from its host and from this machine."""
     if member.layout is None or member.known_config is None:
         return member
-    there, here = (_read(*copy) for copy in _copies(host, member.layout, member.known_config))
-    return replace(member, power_off=there, power_off_here=here)
+    host_record, local_record = (_read(*copy) for copy in _copies(host, member.layout, member.known_config))
+    return replace(member, power_off=host_record, power_off_here=local_record)
 
 
 def _read(host: Connection, path: Path) -> PowerOff | Unknown:
@@ -46,29 +49,32 @@ def _read(host: Connection, path: Path) -> PowerOff | Unknown:
 
 
 def write(host: Connection, path: Path, certificate: PowerOff) -> None:
-    """One copy, durable; raises OSError."""
+    """Write one copy of a shutdown record durably. Raises OSError."""
     host.call(files.make_dir, path.parent)
     host.call(files.write_durably, path, msgspec.json.format(msgspec.json.encode(certificate), indent=1) + b"\n")
 
 
 def keep(host: Connection, place: DiskLayout, config: MemberConfig, certificate: PowerOff) -> None:
-    """Both copies of a member; raises OSError."""
+    """Write a member's shutdown record to its host and to this machine. Raises OSError."""
     for copy in _copies(host, place, config):
         write(*copy, certificate)
 
 
 def close(host: Connection, place: DiskLayout, config: MemberConfig, run: str, *, again: bool = False) -> None:
-    """Write into a member's copies that a run has brought the cluster back; ``again``: also where another has said so. One
-    that stays open only makes later claims weaker."""
+    """Mark both copies of a member's shutdown record as closed by ``run``, which has restarted the cluster.
+
+    With ``again``, also update a record that another run has closed. Write errors are ignored, because a record that
+    stays open only makes later verdicts more cautious.
+    """
     for copy in _copies(host, place, config):
-        if isinstance(certificate := _read(*copy), PowerOff) and (again or not certificate.closed_by):
+        if isinstance(record := _read(*copy), PowerOff) and (again or not record.closed_by):
             with contextlib.suppress(OSError):
-                write(*copy, replace(certificate, closed_by=run))
+                write(*copy, replace(record, closed_by=run))
 
 
 def reopen(host: Connection, place: DiskLayout, config: MemberConfig, run: str) -> None:
-    """Undo :func:`close`: the run was rolled back, so the disks are those again that the certificate is about."""
+    """Reopen the shutdown records that ``run`` closed. After its rollback, they describe the disks again."""
     for copy in _copies(host, place, config):
-        if isinstance(certificate := _read(*copy), PowerOff) and certificate.closed_by == run:
-            with contextlib.suppress(OSError):  # a rollback must end on a full disk, too
-                write(*copy, replace(certificate, closed_by=""))
+        if isinstance(record := _read(*copy), PowerOff) and record.closed_by == run:
+            with contextlib.suppress(OSError):  # a rollback must finish even on a full disk
+                write(*copy, replace(record, closed_by=""))

@@ -1,4 +1,4 @@
-"""A running member is asked on its own host, with the certificates that lie there."""
+"""Query a running member on its own host, using that host's TLS files."""
 
 import contextlib
 import json
@@ -19,28 +19,33 @@ from requorum.survey.member import health
 from requorum.survey.member.endpoint import Denied, Endpoint
 
 MOST_PORTS = 4
-"""So many are tried where a member does not answer at its own: each may take seconds."""
+"""The maximum number of other ports to try if a member does not respond on its configured port. Each may take seconds."""
 HASH_SECONDS = 15.0
-"""A member reads all its records for its hash; one that takes longer is not compared."""
+"""The timeout for ``endpoint hashkv``, which reads all records. A member that takes longer is not compared."""
 
 
 def answers(connection: Connection, url: str) -> bool:
-    """Whether something listens at a URL, as seen from a host."""
+    """Return whether the host can connect to ``url``."""
     return connection.call(net.answers, url)
 
 
 def where(connection: Connection, config: MemberConfig, binaries: Binaries, ports: Sequence[int]) -> str:
-    """The endpoint at which a running member answers. Where its settings were changed since it started, that is another of the
-    ``ports`` that it listens on, and somebody else may answer at the one that they name now."""
+    """Return the endpoint at which a running member responds.
+
+    If the configuration has changed since the member started, the endpoint may be on another of its listening
+    ``ports``, and a different server may respond at the configured one.
+    """
     if (not ports or port_of(config.endpoint) in ports) and answers(connection, config.endpoint):
         return config.endpoint
-    tried = (replace(config, endpoint=url) for url in _other_urls(config, ports))
-    found = (one.endpoint for one in tried if isinstance(ask(connection, one, binaries), LiveEvidence))
-    return next(found, config.endpoint)
+    candidates = (replace(config, endpoint=url) for url in _other_urls(config, ports))
+    responding = (
+        candidate.endpoint for candidate in candidates if isinstance(ask(connection, candidate, binaries), LiveEvidence)
+    )
+    return next(responding, config.endpoint)
 
 
 def port_of(url: str) -> int:
-    """The port of a client URL; 0 where it is no URL."""
+    """Return the port of a client URL (2379 by default), or 0 if the URL is invalid."""
     try:
         return urlsplit(url).port or 2379
     except ValueError:
@@ -48,14 +53,14 @@ def port_of(url: str) -> int:
 
 
 def _other_urls(config: MemberConfig, ports: Sequence[int]) -> list[str]:
-    """The endpoint, at the ports that are not its own and no peer's."""
+    """Return a candidate client URL for each of ``ports`` other than the configured client and peer ports."""
     try:
         parts = urlsplit(config.endpoint)
-        known = {parts.port, *(urlsplit(url).port for url in config.peer_urls)}
+        configured = {parts.port, *(urlsplit(url).port for url in config.peer_urls)}
         name = f"[{parts.hostname}]" if ":" in (parts.hostname or "") else parts.hostname
     except ValueError:
         return []
-    return [f"{parts.scheme}://{name}:{port}" for port in ports if port not in known][:MOST_PORTS]
+    return [f"{parts.scheme}://{name}:{port}" for port in ports if port not in configured][:MOST_PORTS]
 
 
 def ask(connection: Connection, config: MemberConfig, binaries: Binaries) -> LiveEvidence | Unknown:
@@ -65,14 +70,14 @@ def ask(connection: Connection, config: MemberConfig, binaries: Binaries) -> Liv
         return _status(member, log_in=False)
     measured = health.measure(connection, config)
     if not isinstance(measured, Unknown) and (measured.learner or not measured.has_leader):
-        return _from_metrics(measured)  # such a member serves no login
+        return _from_metrics(measured)  # a learner or a member without a leader cannot serve a login
     try:
-        answer = _status(member, log_in=True)
+        response = _status(member, log_in=True)
     except Denied as err:
         if isinstance(measured, Unknown):
             return Unknown(code="auth-denied", unknown=f"{err.message}; {measured.unknown}")
         return replace(_from_metrics(measured), denied=err.message)
-    return answer if isinstance(answer, LiveEvidence) or isinstance(measured, Unknown) else _from_metrics(measured)
+    return response if isinstance(response, LiveEvidence) or isinstance(measured, Unknown) else _from_metrics(measured)
 
 
 def _status(member: Endpoint, *, log_in: bool) -> LiveEvidence | Unknown:
@@ -94,9 +99,9 @@ def _status(member: Endpoint, *, log_in: bool) -> LiveEvidence | Unknown:
             applied_index=int(status.get("raftAppliedIndex", 0)),
         )
     except commands.ProgramError as err:
-        return Unknown(code="no-answer", unknown=f"it runs, but does not answer: {_plain(err.detail) or err}")
+        return Unknown(code="no-answer", unknown=f"etcd is running but does not respond: {_plain(err.detail) or err}")
     except (KeyError, IndexError, TypeError, ValueError) as err:
-        return Unknown(code="no-answer", unknown=f"it runs, but its answer cannot be read: {err!r}")
+        return Unknown(code="no-answer", unknown=f"etcd is running, but its response cannot be parsed: {err!r}")
 
 
 def _from_metrics(measured: metrics.Measured) -> LiveEvidence:
@@ -117,9 +122,10 @@ def _from_metrics(measured: metrics.Measured) -> LiveEvidence:
 def from_disk(
     member: Endpoint, denial: Unknown, db: DbEvidence | Unknown, log: LogEvidence | Unknown
 ) -> LiveEvidence | Unknown:
-    """Return the state of a member that denies its status and has no readable metrics, so that it is not taken for dead.
+    """Derive a member's status from its disk, if the status request is denied and the metrics are unreadable.
 
-    A linearizable read shows whether it has a leader. Its db trails what it serves by one batch, 100 ms by default.
+    This keeps the member from being reported as down. A linearizable read shows whether it has a leader. The db lags
+    the served data by one batch, 100 ms by default.
     """
     if not isinstance(db, DbEvidence) or not isinstance(log, LogEvidence) or health.read_fault(member):
         return denial
@@ -138,7 +144,7 @@ def from_disk(
 
 
 def _listed(member: Endpoint, *, log_in: bool) -> tuple[Peer, ...]:
-    """Return the members that a running member knows; none if the request fails."""
+    """Return the member list of a running member, or an empty tuple if the request fails."""
     try:
         return peers_of(member.json(["member", "list"], net.ANSWER_SECONDS, log_in=log_in))
     except (commands.ProgramError, Denied):
@@ -146,7 +152,7 @@ def _listed(member: Endpoint, *, log_in: bool) -> tuple[Peer, ...]:
 
 
 def peers_of(answer: Any) -> tuple[Peer, ...]:
-    """etcdctl's list of members."""
+    """Parse the JSON output of ``etcdctl member list``."""
     return tuple(
         Peer(
             id=int(member["ID"]),
@@ -160,7 +166,7 @@ def peers_of(answer: Any) -> tuple[Peer, ...]:
 
 
 def _plain(text: str) -> str:
-    """The error in etcdctl's JSON log line, or its last line."""
+    """Return the last line of etcdctl's output, or only its ``error`` field if the line is JSON."""
     line = commands.last_line(text)
     try:
         return str(json.loads(line).get("error", line))
@@ -171,15 +177,18 @@ def _plain(text: str) -> str:
 def hashed(
     members: Sequence[MemberEvidence], connection_of: Callable[[MemberEvidence], Connection]
 ) -> list[MemberEvidence]:
-    """The same members, those that serve with the hash of their records up to the lowest revision among them: two that serve
-    with different data call themselves healthy all the same."""
-    led = [member for member in members if member.status and member.status.leader and not member.status.learner]
-    asked = [member for member in led if member.known_config and member.binaries]
-    if len(asked) < 2:
+    """Return the members, adding a KV hash to each voter that has a leader.
+
+    All hashes are taken at the lowest revision among those voters. They are needed because members with different data
+    still report themselves as healthy.
+    """
+    serving = [member for member in members if member.status and member.status.leader and not member.status.learner]
+    queried = [member for member in serving if member.known_config and member.binaries]
+    if len(queried) < 2:
         return list(members)
-    revision = min(member.status.revision for member in asked if member.status)
-    results = parallel_map(lambda member: _with_hash(connection_of(member), member, revision), asked)
-    return [replace(member, live=results[asked.index(member)]) if member in asked else member for member in members]
+    revision = min(member.status.revision for member in queried if member.status)
+    results = parallel_map(lambda member: _with_hash(connection_of(member), member, revision), queried)
+    return [replace(member, live=results[queried.index(member)]) if member in queried else member for member in members]
 
 
 def _with_hash(connection: Connection, member: MemberEvidence, revision: int) -> LiveEvidence:
@@ -188,8 +197,10 @@ def _with_hash(connection: Connection, member: MemberEvidence, revision: int) ->
     assert member.status
     endpoint = Endpoint(host=connection, tools=member.binaries, config=member.known_config)
     try:
-        answer = endpoint.json(["endpoint", "hashkv", "--rev", str(revision)], HASH_SECONDS)[0]["HashKV"]
-        digest = f"{int(answer['hash']):x} revision {revision}, compacted at {int(answer.get('compact_revision', 0))}"
+        response = endpoint.json(["endpoint", "hashkv", "--rev", str(revision)], HASH_SECONDS)[0]["HashKV"]
+        digest = (
+            f"{int(response['hash']):x} revision {revision}, compacted at {int(response.get('compact_revision', 0))}"
+        )
     except Denied as err:
         return replace(member.status, denied=err.message)
     except (RequorumError, commands.ProgramError, KeyError, IndexError, TypeError, ValueError):

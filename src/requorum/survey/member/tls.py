@@ -1,8 +1,7 @@
-"""The certificates that a member runs with: read on its host, understood here. Private keys are never read."""
+"""Fetch a member's TLS certificates from its host and parse them on this machine. Private keys are never read."""
 
 import base64
 import contextlib
-import datetime
 from collections.abc import Sequence
 from pathlib import Path
 
@@ -26,7 +25,7 @@ exit 0
 
 
 def read(host: Connection, paths: Sequence[str]) -> tuple[Certificate, ...]:
-    """Each file's first certificate; what cannot be read says why."""
+    """Return the first certificate in each file. For an unreadable file, ``fault`` gives the reason."""
     return tuple(_one(host, path) for path in dict.fromkeys(paths) if path)
 
 
@@ -36,7 +35,7 @@ def _one(host: Connection, path: str) -> Certificate:
     except OSError as err:
         return Certificate(path=path, fault=err.strerror or str(err))
     except ValueError as err:
-        return Certificate(path=path, fault=f"no certificate: {err}")
+        return Certificate(path=path, fault=f"not a valid PEM certificate: {err}")
 
 
 def _parsed(path: str, raw: bytes) -> Certificate:
@@ -44,14 +43,10 @@ def _parsed(path: str, raw: bytes) -> Certificate:
     return Certificate(
         path=path,
         subject=certificate.subject.rfc4514_string(),
-        not_before=_at(certificate.not_valid_before_utc),
-        not_after=_at(certificate.not_valid_after_utc),
+        not_before=certificate.not_valid_before_utc.timestamp(),
+        not_after=certificate.not_valid_after_utc.timestamp(),
         names=_names(certificate),
     )
-
-
-def _at(moment: datetime.datetime) -> float:
-    return moment.timestamp()
 
 
 def _names(certificate: x509.Certificate) -> tuple[str, ...]:
@@ -63,16 +58,19 @@ def _names(certificate: x509.Certificate) -> tuple[str, ...]:
 
 
 def of_kubernetes(host: Connection) -> tuple[Certificate, ...]:
-    """Those of the control plane and of kubelet, where kubeadm and Kubespray put them. Some share a file with their key, so only
-    the certificate is cut out, on the host. A failure to read them is an entry with a ``fault``."""
+    """Return the control-plane and kubelet certificates from the paths that kubeadm and Kubespray use.
+
+    Some files also contain a private key, so the certificate is extracted on the host. A read failure is returned as an
+    item with ``fault`` set.
+    """
     try:
-        done = machine.probe(host, "sh", "-c", _KUBERNETES)
+        result = machine.probe(host, "sh", "-c", _KUBERNETES)
     except commands.ProgramError as err:
-        done = commands.Completed(out="", err=str(err))
-    fault = commands.last_line(done.err)
-    found = [Certificate(path="/etc/kubernetes", fault=fault)] if fault else []
-    for line in done.out.splitlines():
+        result = commands.Completed(out="", err=str(err))
+    fault = commands.last_line(result.err)
+    certificates = [Certificate(path="/etc/kubernetes", fault=fault)] if fault else []
+    for line in result.out.splitlines():
         path, _, text = line.rpartition(" ")
         with contextlib.suppress(ValueError):
-            found.append(_parsed(path, base64.b64decode(text)))
-    return tuple(found)
+            certificates.append(_parsed(path, base64.b64decode(text)))
+    return tuple(certificates)

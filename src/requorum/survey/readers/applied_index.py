@@ -1,4 +1,4 @@
-"""How far a db's data really goes: to its index, or, where an etcd wrote that first, to an entry before it (etcd#13766)."""
+"""Find the last entry that a db has really applied. Its consistent index may be ahead of its data (etcd#13766)."""
 
 from __future__ import annotations
 
@@ -18,11 +18,11 @@ from requorum.survey.readers import cache
 
 
 def applied_index(facts: DbFacts, log: Log, verified: Verified | None, tied: alignment.WalAlignment | None) -> int:
-    """The entry up to which the db's data goes.
+    """Return the index of the last entry that is applied to the db's data.
 
-    The last revision's records are looked for among the entries around the consistent index. When they are found at
-    an earlier entry, and an entry between the two would have written something, the data lags the index (etcd#13766, or a bit
-    of it was flipped).
+    Search backward from the consistent index for the entry that wrote the db's last revision. If an entry between the
+    two should also have written a revision, the data lags the index. The cause is etcd#13766 or a flipped bit in the
+    index.
     """
     consistent, revision = facts.consistent_index, facts.last_revision
     if revision < 2 or facts.damage or facts.revision != revision:
@@ -54,10 +54,13 @@ def applied_index(facts: DbFacts, log: Log, verified: Verified | None, tied: ali
     return consistent
 
 
-def _first_missing(facts: DbFacts, entries: Mapping[int, Entry], verified: Verified | None, found: int) -> int:
-    """The index before the first entry above ``found`` whose write the db lacks; the consistent index if none does. Nothing was
-    written since, so the db shows the state that decided; but what was granted in between was not there yet."""
-    between = [entries[index] for index in range(found + 1, facts.consistent_index + 1)]
+def _first_missing(facts: DbFacts, entries: Mapping[int, Entry], verified: Verified | None, last_write: int) -> int:
+    """Return the index just before the first entry whose write is missing from the db, or else the consistent index.
+
+    Only entries after ``last_write`` are checked. No key has changed since that entry, so they are simulated on the
+    db's current state, minus the leases that they granted.
+    """
+    between = [entries[index] for index in range(last_write + 1, facts.consistent_index + 1)]
     if not simulate.count_at_most(between) or verified is None:
         return facts.consistent_index
     store = store_of(facts, verified)
@@ -67,7 +70,10 @@ def _first_missing(facts: DbFacts, entries: Mapping[int, Entry], verified: Verif
 
 
 def _may_be_denied(entry: Entry, store: simulate.Store) -> bool:
-    """Such an entry proves nothing, and must not hide that another entry's write is missing."""
+    """Return whether it is unknown if etcd authorized the entry.
+
+    The caller skips such an entry, so that it does not hide the missing write of another entry.
+    """
     try:
         return (
             store.policy is not None and store.policy.permits(entry, requests.request_of(entry), store.attached) is None
@@ -84,6 +90,7 @@ def _request_of(entry: Entry) -> requests.Request | None:
 
 
 def store_of(facts: DbFacts, verified: Verified) -> simulate.Store:
+    """Return a simulated store with the db's keys, leases and permissions."""
     policy = permissions.read_policy(facts) if facts.auth_enabled else None
     doubts = [simulate.AUTH_DOUBT] if facts.auth_enabled and policy is None else []
     return simulate.Store(
@@ -92,21 +99,19 @@ def store_of(facts: DbFacts, verified: Verified) -> simulate.Store:
 
 
 def tied_to(facts: DbFacts, entries: Sequence[Entry], *, begins_empty: bool) -> alignment.WalAlignment | None:
-    """What ties a db to the entries of another member's log (:func:`requorum.etcdfiles.replay.alignment.footing_on`);
-    its data may
-    end before its index."""
-    tied, held = (
-        alignment.footing_on(facts, entries, begins_empty=begins_empty),
-        {entry.index: entry for entry in entries},
-    )
-    if tied is None or tied.kind != alignment.RECORDS or facts.consistent_index not in held:
-        return tied
-    between = [held[index] for index in range(tied.index + 1, facts.consistent_index + 1)]
+    """Align a db with entries from another member's WAL, and detect data that ends before the consistent index."""
+    aligned = alignment.footing_on(facts, entries, begins_empty=begins_empty)
+    by_index = {entry.index: entry for entry in entries}
+    if aligned is None or aligned.kind != alignment.RECORDS or facts.consistent_index not in by_index:
+        return aligned
+    between = [by_index[index] for index in range(aligned.index + 1, facts.consistent_index + 1)]
     try:
         verified = cache.read(facts.path, simulate.keys_wanted(between)) if between else None
     except EtcdFileError:
-        return tied
-    ends = _first_missing(facts, held, verified, tied.index)
-    if ends == facts.consistent_index:
-        return tied
-    return alignment.WalAlignment(alignment.MOVED, ends, why=f"entry {ends + 1} wrote what the db lacks")
+        return aligned
+    last_applied = _first_missing(facts, by_index, verified, aligned.index)
+    if last_applied == facts.consistent_index:
+        return aligned
+    return alignment.WalAlignment(
+        alignment.MOVED, last_applied, why=f"the db lacks the write of entry {last_applied + 1}"
+    )

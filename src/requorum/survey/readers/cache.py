@@ -1,4 +1,4 @@
-"""Dbs that this process has read in full: one that still holds the same is not read again."""
+"""Cache the results of full db reads in this process, so that an unchanged db is not read again."""
 
 from __future__ import annotations
 
@@ -8,35 +8,35 @@ from requorum.etcdfiles.mvcc.records import KeysWanted
 from requorum.etcdfiles.mvcc.verify import NOTHING, Verified
 
 MOST = 2
-"""So many readings of one db are kept: those of its own log, and of a log that was merged."""
+"""The maximum number of cached results per db: one for replaying its own WAL and one for a merged WAL."""
 _READ: dict[str, tuple[Content, list[tuple[KeysWanted, Verified]]]] = {}
 _EXPECTED: dict[str, KeysWanted] = {}
-"""What will be asked of a db later: the next reading answers that too."""
+"""The keys that the next full read of each db should also collect, by path."""
 
 
 def expect(path: str, wanted: KeysWanted) -> None:
-    """Let the next full reading of a db answer this as well."""
+    """Make the next full read of a db also collect the ``wanted`` keys."""
     _EXPECTED[path] = wanted
 
 
 def read(path: str, wanted: KeysWanted = NOTHING) -> Verified:
-    """What a full reading of a db says (:func:`requorum.etcdfiles.mvcc.verify.verify_db`); only a sound one is kept."""
+    """Read and verify a whole db, or return the cached result. Results for a damaged db are not cached."""
     content = content_of(path)
-    known, readings = _READ.pop(path, (None, []))
-    if content is None or content != known:
-        readings = []
-    verified = next((verified for asked, verified in readings if asked.covers(wanted)), None)
+    cached_content, results = _READ.pop(path, (None, []))
+    if content is None or content != cached_content:
+        results = []
+    verified = next((verified for collected, verified in results if collected.covers(wanted)), None)
     if verified is None:
         wanted = wanted.union(_EXPECTED.pop(path, NOTHING))
         verified = verify.verify_db(path, wanted)
         if verified.sound:
-            readings = [*readings, (wanted, verified)][-MOST:]
+            results = [*results, (wanted, verified)][-MOST:]
     if content is not None and content == content_of(path):
-        _READ[path] = content, readings
+        _READ[path] = content, results
     return verified
 
 
 def known_sound(path: str) -> bool:
-    """Whether this process has read a db in full, found nothing wrong, and it still holds the same."""
-    content, readings = _READ.get(path, (None, []))
-    return bool(readings) and content == content_of(path)
+    """Return whether this process has read the db in full without finding damage, and the db has not changed since."""
+    content, results = _READ.get(path, (None, []))
+    return bool(results) and content == content_of(path)

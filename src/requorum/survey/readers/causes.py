@@ -10,7 +10,7 @@ from requorum.hosts.system import commands
 
 
 def code_of(err: BaseException) -> UnknownCode:
-    """Return the code for ``err``, from its type or from the errno of what caused it."""
+    """Return the :class:`Unknown` code for ``err``, based on the types and errno values in its chain of causes."""
     link: BaseException | None = err
     while link is not None:
         if isinstance(link, Unreachable):
@@ -26,5 +26,5 @@ def code_of(err: BaseException) -> UnknownCode:
 
 
 def unknown_of(err: BaseException) -> Unknown:
-    """Return the Unknown for a fact that ``err`` prevented reading."""
+    """Return an :class:`Unknown` with the code and message of ``err``."""
     return Unknown(code=code_of(err), unknown=err.message if isinstance(err, RequorumError) else str(err))

@@ -1,11 +1,15 @@
-"""Who votes from which entry on, by the configuration changes of a log as etcd applies them.
+"""Compute the voters at each index by applying a WAL's configuration changes the way etcd does.
 
-raft commits every change that is proposed; etcd looks at it when it applies it, and turns the ones that it refuses into
-nothing (api/membership/cluster.go, ValidateConfigurationChange): a member that is there already or was removed before, a
-peer URL that another member has, a removal or an update of nobody, a promotion of what is no learner.
+raft commits a change without validating it. etcd validates it when applying it, and treats these as no-ops
+(``ValidateConfigurationChange`` in api/membership/cluster.go):
 
-It also refuses one learner too many, as when two hosts run ``kubeadm join`` at once. How many are allowed is a setting, one by
-default, and stands in no log: of a further learner only what came afterwards tells.
+- adding a member that already exists or was removed earlier
+- using another member's peer URL
+- removing or updating an unknown member
+- promoting a member that is not a learner
+
+etcd also rejects a learner above its limit, for example when two hosts run ``kubeadm join`` at once. The limit is
+configurable, defaults to one and is not in the WAL. So only later evidence shows whether an extra learner was accepted.
 """
 
 from __future__ import annotations
@@ -27,8 +31,13 @@ from requorum.evidence.model import Peer, VoterSet
 
 @dataclass
 class Configuration:
-    """The members in force; peer URLs as far as they are known. ``doubtful`` are learners that may have been one too many;
-    ``sure`` the ids that are known to have been members at some time, ``never`` those that are known not to."""
+    """The cluster's membership while configuration changes are being applied.
+
+    - ``urls``: each member's peer URLs, if known.
+    - ``doubtful``: learners that etcd may have rejected for exceeding the learner limit.
+    - ``confirmed``: ids that are known to have been members at some time.
+    - ``never_added``: ids that are known never to have been members.
+    """
 
     voters: set[int] = field(default_factory=set)
     learners: set[int] = field(default_factory=set)
@@ -40,66 +49,69 @@ class Configuration:
     never: set[int] = field(default_factory=set)
 
     def apply(self, change: ConfChange, *, named: bool) -> bool:
-        """Apply one change; says whether it changed who votes or learns. ``named``: it carries etcd's JSON of the member,
-        by which etcd decides whether it refuses it."""
+        """Apply one change, and return whether the voters or learners changed.
+
+        With ``validate``, skip a change that etcd would reject. That check needs the member JSON in the change's
+        context.
+        """
         context = _said(change)
         if named and self.refuses(change, context):
             return False
         before = (set(self.voters), set(self.learners))
-        number = change.node_id
-        for refused in self.holders(number, context) & self.doubtful:  # whoever was refused tries again under a new id
-            self.learners.discard(refused)
-            del self.urls[refused]
+        member_id = change.node_id
+        for rejected in self.holders(member_id, context) & self.doubtful:  # a rejected learner retries with a new id
+            self.learners.discard(rejected)
+            del self.urls[rejected]
         if self.is_further_learner(change) and self.learners - self.doubtful:
-            self.doubtful.add(number)
+            self.doubtful.add(member_id)
         if change.type in (messages.ADD_NODE, messages.ADD_LEARNER_NODE):
-            self.voters.discard(number)
-            self.learners.discard(number)
-            (self.voters if change.type == messages.ADD_NODE else self.learners).add(number)
+            self.voters.discard(member_id)
+            self.learners.discard(member_id)
+            (self.voters if change.type == messages.ADD_NODE else self.learners).add(member_id)
         elif change.type == messages.REMOVE_NODE:
-            self.voters.discard(number)
-            self.learners.discard(number)
-            self.removed.add(number)
-            self.urls.pop(number, None)
+            self.voters.discard(member_id)
+            self.learners.discard(member_id)
+            self.removed.add(member_id)
+            self.urls.pop(member_id, None)
         if change.type != messages.REMOVE_NODE and context.get("peerURLs"):
-            self.urls[number] = tuple(str(url) for url in context["peerURLs"])
+            self.urls[member_id] = tuple(str(url) for url in context["peerURLs"])
         if context.get("name"):
-            self.names[number] = str(context["name"])
+            self.names[member_id] = str(context["name"])
         return before != (self.voters, self.learners)
 
     def refuses(self, change: ConfChange, said: dict[str, Any]) -> bool:
-        """Whether etcd does not carry a change out."""
-        number, known = change.node_id, self.voters | self.learners
-        if number in self.removed or (number in self.never and self.is_further_learner(change)):
+        """Return whether etcd would reject the configuration change."""
+        member_id, members = change.node_id, self.voters | self.learners
+        if member_id in self.removed or (member_id in self.never and self.is_further_learner(change)):
             return True
         if change.type in (messages.ADD_NODE, messages.ADD_LEARNER_NODE):
             if said.get("isPromote"):
-                return number not in self.learners
-            return number in known or self.taken(number, said)
+                return member_id not in self.learners
+            return member_id in members or self.taken(member_id, said)
         if change.type == messages.REMOVE_NODE:
-            return number not in known
-        return change.type == messages.UPDATE_NODE and (number not in known or self.taken(number, said))
+            return member_id not in members
+        return change.type == messages.UPDATE_NODE and (member_id not in members or self.taken(member_id, said))
 
     def is_further_learner(self, change: ConfChange) -> bool:
-        """Whether a change adds a learner beside another, and nothing shows that it ever was a member."""
+        """Return whether the change adds a learner while another exists, with no evidence that etcd accepted it."""
         return change.type == messages.ADD_LEARNER_NODE and bool(self.learners) and change.node_id not in self.sure
 
     def taken(self, number: int, said: dict[str, Any]) -> bool:
-        """Whether another member certainly has one of the peer URLs."""
+        """Return whether another member definitely uses one of the peer URLs in ``context``."""
         return bool(self.holders(number, said) - self.doubtful)
 
     def holders(self, number: int, said: dict[str, Any]) -> set[int]:
-        """The other members that have one of the peer URLs."""
+        """Return the ids of the other members that use one of the peer URLs in ``context``."""
         wanted = {str(url) for url in said.get("peerURLs") or ()}
         return {other for other in (self.voters | self.learners) - {number} if wanted & set(self.urls.get(other, ()))}
 
     def at(self, index: int) -> VoterSet:
-        """The configuration as evidence, in force from an entry on."""
+        """Return the current voters and learners as a voter set that takes effect at ``index``."""
         return VoterSet(index=index, voters=tuple(sorted(self.voters)), learners=tuple(sorted(self.learners)))
 
 
 def _said(change: ConfChange) -> dict[str, Any]:
-    """etcd's JSON of the member that a change is about."""
+    """Return the member JSON in a configuration change, or an empty dict if it is missing or invalid."""
     try:
         context = json.loads(change.context or b"{}")
     except (ValueError, RecursionError):
@@ -113,13 +125,13 @@ def _said(change: ConfChange) -> dict[str, Any]:
 def voter_sets(
     log: Log, start: SnapFile | None, facts: DbFacts | None
 ) -> tuple[tuple[VoterSet, ...], tuple[Peer, ...]]:
-    """Every configuration in force from where a log is read on, and the members that it names with their last known URLs.
+    """Return every voter set from the WAL's starting point onward, and the members with their last known peer URLs.
 
-    A change counts from the entry that makes it. Without any configuration to begin with there are none.
+    A change takes effect at its own entry. Both results are empty if the starting configuration is unknown.
     """
     state, index = _first(log, start)
     if not state.voters and log.runs and log.runs[0].first > 1:
-        # Neither a .snap nor a mark tells: the db's own list does, up to the entry that it has applied.
+        # No .snap file or snapshot marker has the configuration, so start from the db's member list.
         if facts is None or not facts.members:
             return (), ()
         index = facts.consistent_index
@@ -128,10 +140,10 @@ def voter_sets(
         state.urls.setdefault(member.id, member.peer_urls)
         state.names.setdefault(member.id, member.name)
     if not state.voters:
-        state.urls, state.names = {}, {}  # from the first entry on: the log itself tells them, in their order
-    out = [state.at(index)] if state.voters else []
+        state.urls, state.names = {}, {}  # the WAL starts at entry 1, so it supplies these in order
+    sets = [state.at(index)] if state.voters else []
     entries = list(_changes(log, index))
-    # A leader proposes to promote only whom it sends its log to.
+    # A leader proposes a promotion only for a learner that it replicates to.
     state.sure = {change.node_id for _, changes in entries for change in changes if _said(change).get("isPromote")}
     state.sure.add(log.member_id)
     if facts is not None and facts.members:
@@ -139,44 +151,44 @@ def voter_sets(
         applied = [changes for entry, changes in entries if entry.index <= facts.consistent_index]
         state.never = {change.node_id for changes in applied for change in changes} - state.sure
     for entry, changes in entries:
-        named = entry.type == messages.ENTRY_CONF_CHANGE
+        is_v1_change = entry.type == messages.ENTRY_CONF_CHANGE
         changed = False
         for change in changes:
-            carried = bool(change.context) or change.type == messages.REMOVE_NODE
-            changed |= state.apply(change, named=named and carried)
+            can_validate = bool(change.context) or change.type == messages.REMOVE_NODE
+            changed |= state.apply(change, named=is_v1_change and can_validate)
         if changed:
-            out.append(state.at(entry.index))
-    named_by_start = {member.id: member.name for member in (start.members if start else ())}
+            sets.append(state.at(entry.index))
+    snap_names = {member.id: member.name for member in (start.members if start else ())}
     peers = tuple(
         Peer(
-            id=number,
-            name=state.names.get(number) or named_by_start.get(number, ""),
+            id=member_id,
+            name=state.names.get(member_id) or snap_names.get(member_id, ""),
             peer_urls=urls,
-            learner=number in state.learners,
+            learner=member_id in state.learners,
         )
-        for number, urls in state.urls.items()
+        for member_id, urls in state.urls.items()
     )
-    return tuple(out), peers
+    return tuple(sets), peers
 
 
-def _changes(log: Log, after: int) -> Iterator[tuple[Entry, Sequence[ConfChange]]]:
-    """The configuration changes behind an index that can be read, entry by entry."""
-    for entry in log.conf_changes:
+def _changes(wal: Log, after: int) -> Iterator[tuple[Entry, Sequence[ConfChange]]]:
+    """Yield each entry after index ``after`` with its configuration changes, skipping those that cannot be decoded."""
+    for entry in wal.conf_changes:
         if entry.index > after:
             with contextlib.suppress(WireError):
                 yield entry, messages.decode_conf_change(entry)
 
 
-def _first(log: Log, start: SnapFile | None) -> tuple[Configuration, int]:
-    """The configuration that the log is read from, and its index."""
+def _first(wal: Log, start: SnapFile | None) -> tuple[Configuration, int]:
+    """Return the configuration at the WAL's starting point, and the index of that point."""
     state: ConfState = ConfState()
     index = 0
     if start is not None:
         state, index = start.conf_state, start.index
     else:
-        first = log.runs[0].first if log.runs else 0
-        for mark in log.marks:
-            if mark.conf_state is not None and mark.index >= index and (mark.index < first or not log.runs):
+        first = wal.runs[0].first if wal.runs else 0
+        for mark in wal.marks:
+            if mark.conf_state is not None and mark.index >= index and (mark.index < first or not wal.runs):
                 state, index = mark.conf_state, mark.index
     return Configuration(voters=set(state.voters), learners=set(state.learners)), index
 
@@ -189,13 +201,15 @@ def _of_records(members: tuple[MemberRecord, ...]) -> Configuration:
 
 
 def founders(log: Log) -> tuple[int, ...]:
-    """The members that a log's first entries add: those that the cluster was bootstrapped, or restored, with."""
-    out: list[int] = []
+    """Return the ids of the initial members, which the WAL's first entries add at bootstrap or restore."""
+    member_ids: list[int] = []
     for expected, entry in enumerate(log.conf_changes, 1):
         if entry.index != expected:
             break
         try:
-            out += [change.node_id for change in messages.decode_conf_change(entry) if change.type == messages.ADD_NODE]
+            member_ids += [
+                change.node_id for change in messages.decode_conf_change(entry) if change.type == messages.ADD_NODE
+            ]
         except WireError:
             break
-    return tuple(out)
+    return tuple(member_ids)

@@ -1,4 +1,4 @@
-"""One data dir or snapshot file, read into evidence. Reads only, takes no lock, and never raises for a bad file."""
+"""Read one data dir or snapshot file into evidence. Nothing is written or locked, and a damaged file never raises."""
 
 from __future__ import annotations
 
@@ -37,134 +37,151 @@ from requorum.evidence.model import (
 )
 from requorum.hosts.system import processes
 from requorum.hosts.timeouts import composite, time_limit
-from requorum.survey.readers import applied_index, cache, causes, wal
+from requorum.survey.readers import applied_index, cache, causes
+from requorum.survey.readers import wal as wal_reader
 
 KEEPS_NO_TERM = "3.4."
-"""etcd of this version leaves a db's term as the etcdutl of a later one has written it."""
+"""The etcd version that never updates a db's term. Any term in its db was written by a newer etcdutl."""
+UPPER_BOUND_DOUBT = (
+    "upper bound: the db was not read in full, so some transactions, deletes and lease operations may not have added a "
+    "revision"
+)
 _STATES: dict[str, States] = {}
-"""What the keys of a db came to after its last revisions, from when it was read in full."""
+"""The digests at the latest revisions of each db that was read in full, by path."""
 _HASHES: dict[str, EntryHashes] = {}
-"""The hashes of a log's entries, from when it was read with a key."""
+"""The entry hashes of each WAL that was read with a hash key, by directory."""
 _READ: dict[tuple[str, str], tuple[Any, Any]] = {}
-"""What was read in full, with the stamps that its files had: files that have not changed since are not read again."""
+"""The result of each member's last full read, with the file metadata that shows whether it is still current."""
 
 
 @time_limit(1800.0)
 def read_member(
     data_dir: str, wal_dir: str, *, in_full: bool, inner: str = "member", key: bytes = b"", live: bool = False
 ) -> tuple[DbEvidence | Unknown, LogEvidence | Unknown, ReplayResult | Unknown]:
-    """The db, the log and the log's tail of one member.
+    """Return a member's db, its WAL, and the result of replaying the WAL onto the db.
 
-    Files that this process has read in full, and that have the same inode, size and times of change, are not read again.
-    ``key``: the log's entries are hashed under it, for :func:`sums`. ``live``: an etcd that runs may be writing them.
+    A full read is cached for as long as the files keep their inodes, sizes and timestamps. ``key`` is used to hash the
+    entries for :func:`hash_sums`. Set ``live`` if a running etcd may be writing to the files.
     """
     layout = datadir.layout_of(data_dir, wal_dir, inner)
     stamps = _stamps(layout)
     if in_full and stamps and _READ.get((data_dir, wal_dir), (None,))[0] == stamps:
-        found: tuple[DbEvidence | Unknown, LogEvidence | Unknown, ReplayResult | Unknown] = _READ[data_dir, wal_dir][1]
-        return found
+        cached: tuple[DbEvidence | Unknown, LogEvidence | Unknown, ReplayResult | Unknown] = _READ[data_dir, wal_dir][1]
+        return cached
     if in_full:
         _STATES.pop(layout.db, None)
-    read = _read_member(layout, in_full=in_full, key=key, live=live)
+    result = _read_member(layout, in_full=in_full, key=key, live=live)
     if in_full and stamps == _stamps(layout):
-        _READ[data_dir, wal_dir] = stamps, read
-    return read
+        _READ[data_dir, wal_dir] = stamps, result
+    return result
 
 
 def _stamps(layout: datadir.Layout) -> tuple[tuple[Any, ...], ...]:
-    """Every file of a member as the file system knows it; empty where one cannot be looked at."""
-    out = []
+    """Return the name, inode, size and timestamps of each of a member's files, or an empty tuple on any error."""
+    stamps = []
     try:
-        for folder in (layout.snap_dir, layout.wal_dir):
-            with os.scandir(folder) as entries:
+        for directory in (layout.snap_dir, layout.wal_dir):
+            with os.scandir(directory) as entries:
                 for entry in entries:
                     info = entry.stat(follow_symlinks=False)
-                    out.append((folder, entry.name, info.st_ino, info.st_size, info.st_mtime_ns, info.st_ctime_ns))
+                    stamps.append(
+                        (directory, entry.name, info.st_ino, info.st_size, info.st_mtime_ns, info.st_ctime_ns)
+                    )
     except OSError:
         return ()
-    return tuple(sorted(out))
+    return tuple(sorted(stamps))
 
 
 def _read_member(
     layout: datadir.Layout, *, in_full: bool, key: bytes, live: bool
 ) -> tuple[DbEvidence | Unknown, LogEvidence | Unknown, ReplayResult | Unknown]:
-    facts, why_no_db = _facts(layout.db)
-    log, log_evidence = wal.read(layout, facts, in_full=in_full, key=key, live=live)
-    if log is not None and log.hashes is not None and isinstance(log_evidence, LogEvidence):
-        _HASHES[log_evidence.wal_dir] = log.hashes
+    facts, db_failure = _facts(layout.db)
+    wal, wal_evidence = wal_reader.read(layout, facts, in_full=in_full, key=key, live=live)
+    if wal is not None and wal.hashes is not None and isinstance(wal_evidence, LogEvidence):
+        _HASHES[wal_evidence.wal_dir] = wal.hashes
     if facts is None:
-        return why_no_db, log_evidence, Unknown(code="undetermined", unknown="there is no db to replay the log onto")
-    if log is not None and begun_anew(facts, log, in_full=in_full):
-        log_evidence = Unknown(
-            code="invalid",
-            unknown=f"{log.wal_dir}: it was begun anew beside a db that is at entry {facts.consistent_index}: up to there etcd "
-            f"swallows all that is written, and answers no client",
+        return (
+            db_failure,
+            wal_evidence,
+            Unknown(code="undetermined", unknown="no db is available to replay the WAL onto"),
         )
-        log = None
-    if log is None and _blank(facts):
-        empty = Unknown(code="empty", unknown="it is empty: etcd made it, and no cluster has written to it")
-        return empty, log_evidence, Unknown(code="undetermined", unknown="there is no db to replay the log onto")
-    tied = alignment.footing_of(facts, log) if log else None
-    if log is not None and tied is None and _too_near(facts, log):
+    if wal is not None and begun_anew(facts, wal, in_full=in_full):
+        wal_evidence = Unknown(
+            code="invalid",
+            unknown=f"{wal.wal_dir}: the WAL was recreated next to a db that is already at entry "
+            f"{facts.consistent_index}; up to that index, etcd skips new writes as already applied and "
+            "does not respond to clients",
+        )
+        wal = None
+    if wal is None and _blank(facts):
+        empty = Unknown(code="empty", unknown="the db is empty: etcd created it, but no cluster has written to it")
+        return empty, wal_evidence, Unknown(code="undetermined", unknown="no db is available to replay the WAL onto")
+    aligned = alignment.footing_of(facts, wal) if wal else None
+    if wal is not None and aligned is None and _too_near(facts, wal):
         with contextlib.suppress(EtcdFileError):
-            log = waldir.read_log(log.wal_dir, keep_after=0)
-            tied = alignment.footing_of(facts, log)
-    moved = tied.index if tied is not None and tied.kind in (alignment.MOVED, alignment.UNCLEAR) else -1
-    if log is not None and moved >= 0:
-        # What is replayed begins elsewhere than the db says: other entries, and other keys that they touch.
+            wal = waldir.read_log(wal.wal_dir, keep_after=0)
+            aligned = alignment.footing_of(facts, wal)
+    corrected_index = (
+        aligned.index if aligned is not None and aligned.kind in (alignment.MOVED, alignment.UNCLEAR) else -1
+    )
+    if wal is not None and corrected_index >= 0:
+        # The replay does not start at the consistent index, so it needs different entries and keys.
         try:
-            log = waldir.read_log(log.wal_dir, keep_after=max(moved - wal.LOOK_BACK, 0))
+            wal = waldir.read_log(wal.wal_dir, keep_after=max(corrected_index - wal_reader.LOOK_BACK, 0))
         except EtcdFileError as err:
-            log, moved = None, facts.consistent_index
-            log_evidence = causes.unknown_of(err)
-    near = sorted(log.entries.values(), key=lambda entry: entry.index) if log else []
+            wal, corrected_index = None, facts.consistent_index
+            wal_evidence = causes.unknown_of(err)
+    loaded = sorted(wal.entries.values(), key=lambda entry: entry.index) if wal else []
     try:
-        verified = cache.read(layout.db, simulate.keys_wanted(near)) if in_full else None
+        verified = cache.read(layout.db, simulate.keys_wanted(loaded)) if in_full else None
     except EtcdFileError as err:
-        return causes.unknown_of(err), log_evidence, Unknown(code="undetermined", unknown="the db cannot be read")
+        return causes.unknown_of(err), wal_evidence, Unknown(code="undetermined", unknown="the db cannot be read")
     if verified is not None and verified.sound:
         _STATES[layout.db] = verified.states
     applied_to = facts.consistent_index
-    if moved >= 0:
-        applied_to = moved
-    elif log is not None:
-        applied_to = applied_index.applied_index(facts, log, verified, tied)
-    db = db_evidence(facts, verified, applied_to, tied)
-    if log is None:
-        return db, log_evidence, Unknown(code="undetermined", unknown="there is no log that can be read")
+    if corrected_index >= 0:
+        applied_to = corrected_index
+    elif wal is not None:
+        applied_to = applied_index.applied_index(facts, wal, verified, aligned)
+    db = db_evidence(facts, verified, applied_to, aligned)
+    if wal is None:
+        return db, wal_evidence, Unknown(code="undetermined", unknown="the member has no readable WAL")
     if facts.damage:
-        return db, log_evidence, Unknown(code="undetermined", unknown="the db is damaged")
-    if tied is not None and tied.kind == alignment.UNCLEAR:
+        return db, wal_evidence, Unknown(code="undetermined", unknown="the db is damaged")
+    if aligned is not None and aligned.kind == alignment.UNCLEAR:
         return (
             db,
-            log_evidence,
-            Unknown(code="undetermined", unknown="at which entry the data of the db ends is not certain"),
+            wal_evidence,
+            Unknown(code="undetermined", unknown="the db's last applied entry is uncertain"),
         )
-    return db, log_evidence, _tail(facts, log, verified, applied_to)
+    return db, wal_evidence, _tail(facts, wal, verified, applied_to)
 
 
 def sums(wal_dir: str, ranges: tuple[tuple[int, int], ...]) -> tuple[int | None, ...]:
-    """The sums of the hashes of some ranges of a log that was read with a key; None where one of its entries is not whole."""
+    """Return the sum of the entry hashes for each index range of a WAL.
+
+    A sum is None if an entry in the range is damaged, or if the WAL was not read with a hash key.
+    """
     hashes = _HASHES.get(wal_dir)
     return tuple(hashes.sum(first, last) if hashes is not None else None for first, last in ranges)
 
 
 def hashes_moved(wal_dir: str, name: str) -> None:
-    """Let :func:`sums` know a log by another name, and forget it by that of the folder that it was read in."""
+    """Move a WAL's cached entry hashes from the key ``wal_dir`` to the key ``name``."""
     _HASHES.pop(name, None)
     if wal_dir in _HASHES:
         _HASHES[name] = _HASHES.pop(wal_dir)
 
 
 def states_at(db: str, revisions: tuple[int, ...]) -> tuple[tuple[int, int] | None, ...]:
-    """What a db that was read in full came to after some revisions (:class:`States`); None where it is not known."""
-    known = _STATES.get(db)
-    return tuple(known.at(revision) if known is not None else None for revision in revisions)
+    """Return a db's digests at each revision, as cached by its last full read. An unknown state is None."""
+    states = _STATES.get(db)
+    return tuple(states.at(revision) if states is not None else None for revision in revisions)
 
 
 @time_limit(600.0)
 def remnants_of(db: str, revision: int, key: str) -> bytes | None:
-    """What a db still holds of the time up to a revision (see ``remnants``); None where it cannot be read."""
+    """Return keyed hashes of the db's surviving records up to ``revision``, or None if the db is unreadable."""
     try:
         return surviving_keys.remnants_of(db, revision, key)
     except EtcdFileError:
@@ -172,20 +189,22 @@ def remnants_of(db: str, revision: int, key: str) -> bytes | None:
 
 
 @time_limit(600.0)
-def matched(db: str, revision: int, key: str, asked: bytes, *, whole: bool = False) -> Matched | None:
-    """Which remnants a db holds at the revision; None where it cannot be read."""
+def matched(db: str, revision: int, key: str, hashes: bytes, *, whole: bool = False) -> Matched | None:
+    """Match the hashes of another db's surviving records against this db at ``revision``. Return None if it is
+    unreadable.
+    """
     try:
-        return surviving_keys.matched(db, revision, key, asked, whole=whole)
+        return surviving_keys.matched(db, revision, key, hashes, whole=whole)
     except EtcdFileError:
         return None
 
 
 @time_limit(1800.0)
 def read_snapshot(path: str, host: str, *, in_full: bool) -> SnapshotEvidence:
-    """A saved snapshot, or a db file that was copied."""
-    facts, why = _facts(path)
+    """Read a saved snapshot or a copied db file."""
+    facts, failure = _facts(path)
     if facts is None:
-        return SnapshotEvidence(path=path, host=host, db=why)
+        return SnapshotEvidence(path=path, host=host, db=failure)
     try:
         verified = cache.read(path) if in_full else None
     except EtcdFileError as err:
@@ -197,14 +216,16 @@ def read_snapshot(path: str, host: str, *, in_full: bool) -> SnapshotEvidence:
 
 @time_limit(1800.0)
 def fault_of_restored(path: str, snapshot: str, *, bump: int) -> str:
-    """Why a restored db does not hold what its snapshot holds; empty when it does (:mod:`requorum.etcdfiles.mvcc.restored`)."""
+    """Return how a restored db differs from its snapshot, or an empty string if they match."""
     return restored.fault_of(path, snapshot, bump=bump)
 
 
 @time_limit(1800.0)
 def grown_from(path: str, before: str) -> bool:
-    """Whether a db is sound and holds all that another holds, which was read in full here
-    (:func:`requorum.etcdfiles.mvcc.restored.grown_from`)."""
+    """Return whether the db at ``path`` is undamaged and contains everything in the db at ``before``.
+
+    Return False unless this process has already read ``before`` in full.
+    """
     try:
         return cache.known_sound(before) and restored.grown_from(path, before)
     except EtcdFileError:
@@ -213,48 +234,55 @@ def grown_from(path: str, before: str) -> bool:
 
 @time_limit(600.0)
 def written_since(db: str, wal_dir: str, revision: int) -> bool:
-    """Whether the newest records of a db, those above a revision, are what the newest entries of the log beside it wrote."""
+    """Return whether the db's records after ``revision`` match the writes of the newest entries in its WAL."""
     facts, _ = _facts(db)
     if facts is None:
         return False
-    back = 4 * max(facts.revision - revision, 0) + wal.LOOK_BACK
-    begin = max(facts.consistent_index - back, 0)
+    look_back = 4 * max(facts.revision - revision, 0) + wal_reader.LOOK_BACK
+    begin = max(facts.consistent_index - look_back, 0)
     try:
-        log = waldir.read_log(wal_dir, from_index=begin + 1, keep_after=begin)
+        wal = waldir.read_log(wal_dir, from_index=begin + 1, keep_after=begin)
     except EtcdFileError:
         return False
-    return provenance.written_since(facts, log, revision)
+    return provenance.written_since(facts, wal, revision)
 
 
 @time_limit(600.0)
 def provenance_of(
-    db: str, wal_dir: str, *, begins_empty: bool, index_known: bool, brought: tuple[bytes, ...], brought_to: int
+    db: str, wal_dir: str, *, begins_empty: bool, index_known: bool, peer_entries: tuple[bytes, ...], shared_index: int
 ) -> tuple[Provenance, WalAlignment | Unknown]:
-    """A db's records, held against the log beside it (none where ``wal_dir`` is empty), and against the entries of another,
-    encoded (:mod:`requorum.etcdfiles.replay.provenance`); and, where there is none beside it, what ties it to those."""
-    nothing = Unknown(code="undetermined", unknown="no log is beside it")
+    """Check a db's records against its own WAL and against encoded entries from another member.
+
+    An empty ``wal_dir`` means that the member has no WAL. Only then is the second result known: the db's alignment with
+    the other member's entries.
+    """
+    no_alignment = Unknown(code="undetermined", unknown="the db has no accompanying WAL")
     facts, _ = _facts(db)
     try:
-        log = waldir.read_log(wal_dir, keep_after=1 << 62) if wal_dir else None
-        entries = [messages.decode_entry(raw) for raw in brought]
+        wal = waldir.read_log(wal_dir, keep_after=1 << 62) if wal_dir else None
+        entries = [messages.decode_entry(raw) for raw in peer_entries]
     except (EtcdFileError, WireError):
-        return provenance.UNTOLD, nothing
+        return provenance.UNTOLD, no_alignment
     if facts is None:
-        return provenance.UNTOLD, nothing
-    tied = nothing if log is not None else _footing(applied_index.tied_to(facts, entries, begins_empty=True))
-    return provenance.provenance(facts, log, begins_empty, index_known, entries, brought_to), tied
+        return provenance.UNTOLD, no_alignment
+    aligned = no_alignment if wal is not None else _footing(applied_index.tied_to(facts, entries, begins_empty=True))
+    return provenance.provenance(facts, wal, begins_empty, index_known, entries, shared_index), aligned
 
 
 @time_limit(600.0)
-def tied_to(db: str, brought: tuple[bytes, ...], *, begins_empty: bool) -> WalAlignment | Unknown:
-    """What ties a db to the last entries of another member's log, encoded, without a gap. ``begins_empty``: the store was empty
-    before that log's first entry."""
-    facts, why = _facts(db)
+def tied_to(db: str, peer_entries: tuple[bytes, ...], *, begins_empty: bool) -> WalAlignment | Unknown:
+    """Align a db with the last entries of another member's WAL, which must be encoded and contiguous.
+
+    Set ``begins_empty`` if the store was empty before that WAL's first entry.
+    """
+    facts, failure = _facts(db)
     if facts is None:
-        return why
+        return failure
     try:
         return _footing(
-            applied_index.tied_to(facts, [messages.decode_entry(raw) for raw in brought], begins_empty=begins_empty)
+            applied_index.tied_to(
+                facts, [messages.decode_entry(raw) for raw in peer_entries], begins_empty=begins_empty
+            )
         )
     except WireError as err:
         return causes.unknown_of(err)
@@ -262,8 +290,10 @@ def tied_to(db: str, brought: tuple[bytes, ...], *, begins_empty: bool) -> WalAl
 
 @composite
 def read_process(folders: Sequence[str], port: int = 0) -> ProcessEvidence:
-    """What runs on these folders; where nothing does, the etcd that listens on the member's own ``port`` all the same."""
-    holders = processes.holders_of([Path(folder) for folder in folders]) or (processes.serving(port) if port else ())
+    """Return the processes that use these directories or, if there are none, the etcd that listens on ``port``."""
+    holders = processes.holders_of([Path(directory) for directory in folders]) or (
+        processes.serving(port) if port else ()
+    )
     return ProcessEvidence(
         pids=tuple(holder.pid for holder in holders),
         commands=tuple(holder.command for holder in holders),
@@ -273,17 +303,17 @@ def read_process(folders: Sequence[str], port: int = 0) -> ProcessEvidence:
 
 
 def disk_of(layout: datadir.Layout) -> tuple[str, ...]:
-    """A member's files as (machine, device, inode), links followed: the db, and the files of the log."""
+    """Return a ``machine:device:inode`` id for a member's db and for each WAL segment, following symlinks."""
     try:
-        boot = Path("/proc/sys/kernel/random/boot_id").read_text().strip()
+        machine = Path("/proc/sys/kernel/random/boot_id").read_text().strip()
     except OSError:
-        boot = os.uname().nodename
-    found = []
+        machine = os.uname().nodename
+    file_ids = []
     for path in (layout.db, *(segment.path for segment in _segments(layout.wal_dir))):
         with contextlib.suppress(OSError):
             info = os.stat(path)
-            found.append(f"{boot}:{info.st_dev}:{info.st_ino}")
-    return tuple(found)
+            file_ids.append(f"{machine}:{info.st_dev}:{info.st_ino}")
+    return tuple(file_ids)
 
 
 def _segments(wal_dir: str) -> list[waldir.Segment]:
@@ -301,15 +331,19 @@ def _facts(path: str) -> tuple[DbFacts | None, Unknown]:
 
 
 def _blank(facts: DbFacts) -> bool:
-    """Whether no cluster ever wrote to a db: etcd makes one before it finds out that it may not start on a wiped dir."""
+    """Return whether no cluster has ever written to the db. etcd leaves such a db when it fails to start on a wiped
+    data dir.
+    """
     return not (facts.consistent_index or facts.members or facts.last_revision or facts.damage)
 
 
 def db_evidence(
     facts: DbFacts, verified: Verified | None, applied: int, tied: alignment.WalAlignment | None = None
 ) -> DbEvidence:
-    """What is said of a db: from a few pages, from a full reading, and from the log beside it."""
-    checked: DbStatus | Unknown = Unknown(code="skipped", unknown="only a few pages were read; --verify reads all")
+    """Build a db's evidence from its metadata and, if available, its full read and its WAL alignment."""
+    checked: DbStatus | Unknown = Unknown(
+        code="skipped", unknown="only the db's metadata was read; use `--verify` to read the whole db"
+    )
     damage = facts.damage
     if verified is not None:
         damage = tuple(dict.fromkeys((*facts.damage, *verified.damage)))
@@ -334,7 +368,7 @@ def db_evidence(
         consistent_index=facts.consistent_index,
         applied_index=applied,
         term=0 if facts.cluster_version.startswith(KEEPS_NO_TERM) else facts.term,
-        peers=tuple(wal.peer_of(member) for member in facts.members),
+        peers=tuple(wal_reader.peer_of(member) for member in facts.members),
         removed=facts.removed,
         cluster_version=facts.cluster_version,
         storage_version=facts.storage_version,
@@ -342,16 +376,16 @@ def db_evidence(
         auth_enabled=facts.auth_enabled,
         saved_snapshot=facts.has_trailer,
         checked=checked,
-        faults=tuple(wal.fault(fault) for fault in damage),
+        faults=tuple(wal_reader.fault(fault) for fault in damage),
         footing=_footing(tied),
         configuration=(facts.conf_state.voters, facts.conf_state.learners) if facts.conf_state else ((), ()),
     )
 
 
-def _footing(tied: alignment.WalAlignment | None) -> WalAlignment | Unknown:
-    if tied is None:
-        return Unknown(code="undetermined", unknown="no entry of its log can be compared with it")
-    return WalAlignment(kind=tied.kind, index=tied.index, extra=tied.extra, why=tied.why)  # type: ignore[arg-type]
+def _footing(aligned: alignment.WalAlignment | None) -> WalAlignment | Unknown:
+    if aligned is None:
+        return Unknown(code="undetermined", unknown="no WAL entry can be compared with the db")
+    return WalAlignment(kind=aligned.kind, index=aligned.index, extra=aligned.extra, why=aligned.why)  # type: ignore[arg-type]
 
 
 def _modified(path: str) -> str:
@@ -359,51 +393,54 @@ def _modified(path: str) -> str:
     return written.isoformat(sep=" ", timespec="seconds").replace("+00:00", " UTC")
 
 
-def _too_near(facts: DbFacts, log: Log) -> bool:
-    """Whether entries that may have written something were looked at, and there are earlier ones."""
-    near = [entry for entry in log.entries.values() if entry.index <= facts.consistent_index]
-    if facts.damage or facts.last_revision < 2 or not near or not simulate.count_at_most(near):
+def _too_near(facts: DbFacts, wal: Log) -> bool:
+    """Return whether loading earlier entries could help to align the db.
+
+    That is the case if the loaded entries include possible writes and the WAL has entries before them.
+    """
+    loaded = [entry for entry in wal.entries.values() if entry.index <= facts.consistent_index]
+    if facts.damage or facts.last_revision < 2 or not loaded or not simulate.count_at_most(loaded):
         return False
-    return min(entry.index for entry in near) > log.runs[0].first
+    return min(entry.index for entry in loaded) > wal.runs[0].first
 
 
-def _tail(facts: DbFacts, log: Log, verified: Verified | None, applied_to: int) -> ReplayResult | Unknown:
-    last = log.readable_to(applied_to + 1)
-    entries: list[Entry] = [log.entries[index] for index in range(applied_to + 1, last + 1) if index in log.entries]
+def _tail(facts: DbFacts, wal: Log, verified: Verified | None, applied_to: int) -> ReplayResult | Unknown:
+    last = wal.readable_to(applied_to + 1)
+    entries: list[Entry] = [wal.entries[index] for index in range(applied_to + 1, last + 1) if index in wal.entries]
     if len(entries) != last - applied_to:
-        return Unknown(code="undetermined", unknown="the log does not reach back to the db")
-    term = (log.term_at(last) or facts.term) if last > applied_to else facts.term
+        return Unknown(code="undetermined", unknown="the WAL lacks the entries that follow the db's applied index")
+    term = (wal.term_at(last) or facts.term) if last > applied_to else facts.term
     return _replayed(facts, entries, verified, applied_to, last, term)
 
 
 @time_limit(600.0)
-def expect_replay(db: str, brought: tuple[bytes, ...]) -> None:
-    """Let the next full reading of a db tell what :func:`replay` of other members' entries will ask of it."""
+def expect_replay(db: str, peer_entries: tuple[bytes, ...]) -> None:
+    """Make the next full read of a db collect the keys that :func:`replay` will need for these encoded entries."""
     with contextlib.suppress(WireError):
-        cache.expect(db, simulate.keys_wanted([messages.decode_entry(raw) for raw in brought]))
+        cache.expect(db, simulate.keys_wanted([messages.decode_entry(raw) for raw in peer_entries]))
 
 
 @time_limit(1800.0)
 def replay(
-    db: str, wal_dir: str, own: tuple[tuple[int, int], ...], brought: tuple[bytes, ...], after: int
+    db: str, wal_dir: str, own: tuple[tuple[int, int], ...], peer_entries: tuple[bytes, ...], after: int
 ) -> ReplayResult | Unknown:
-    """What entries ``after`` + 1 and on come to on top of a db (an empty one where ``db`` is empty): a simulated replay.
+    """Simulate replaying the entries after index ``after`` onto a db, or onto an empty store if ``db`` is empty.
 
-    ``own`` are the runs that are read from the log here, ``brought`` encoded entries of other members' logs. The db is
-    read in full once more, unless these were expected: which of its keys matter is not known before.
+    ``own_ranges`` are read from the local WAL, and ``peer_entries`` are encoded entries from other members. The entries
+    determine which keys are needed, so the db is read in full again unless :func:`expect_replay` announced them.
     """
     entries: dict[int, Entry] = {}
     try:
         if own:
-            log = waldir.read_log(wal_dir, from_index=min(own)[0], keep_after=after)
+            wal = waldir.read_log(wal_dir, from_index=min(own)[0], keep_after=after)
             wanted = {index for first, last in own for index in range(first, last + 1)}
-            entries = {index: entry for index, entry in log.entries.items() if index in wanted}
-        for raw in brought:
+            entries = {index: entry for index, entry in wal.entries.items() if index in wanted}
+        for raw in peer_entries:
             entry = messages.decode_entry(raw)
             entries[entry.index] = entry
         ordered = [entries[index] for index in sorted(entries)]
         if not ordered or [entry.index for entry in ordered] != [*range(after + 1, after + 1 + len(ordered))]:
-            return Unknown(code="changed", unknown="the logs have changed meanwhile")
+            return Unknown(code="changed", unknown="the WALs changed during the survey")
         last = ordered[-1]
         if not db:
             outcome = simulate.Store(1, 0, {}, set()).apply(ordered)
@@ -412,7 +449,7 @@ def replay(
                 to_index=last.index,
                 to_term=last.term,
                 revision=outcome.revision,
-                writes=wal.runs_of(outcome.writes),
+                writes=wal_reader.runs_of(outcome.writes),
                 doubts=outcome.doubts,
             )
         verified = cache.read(db, simulate.keys_wanted(ordered))
@@ -432,24 +469,24 @@ def _replayed(
         writes = simulate.count_at_most(entries)
         revision = facts.revision + len(writes)
         if not simulate.puts_only(entries):
-            doubts = ("counted without reading the whole db: guards, deletes and leases may make it less",)
+            doubts = (UPPER_BOUND_DOUBT,)
         if facts.auth_enabled:
             doubts += (simulate.AUTH_DOUBT,)
     if facts.auth_enabled and not writes:
         doubts = ()
     if any(alarm.kind == "NOSPACE" for alarm in facts.alarms):
-        doubts += ("a NOSPACE alarm stands: etcd may have refused some of these writes",)
+        doubts += ("a NOSPACE alarm is active, so etcd may have rejected some of these writes",)
     return ReplayResult(
         from_index=applied_to,
         to_index=last,
         to_term=term,
         revision=revision,
-        writes=wal.runs_of(writes),
+        writes=wal_reader.runs_of(writes),
         doubts=doubts,
     )
 
 
 @time_limit(1800.0)
 def read_usage(path: str) -> tuple[usage.Usage, ...]:
-    """What fills a db (:mod:`requorum.etcdfiles.mvcc.usage`)."""
+    """Return a breakdown of the space used in a db."""
     return usage.usage_of(path)

@@ -1,6 +1,7 @@
-"""Where a member's files really lie, and where a run may keep what it takes out of their folders.
+"""Resolve a member's directories, and choose the work directories in which a run sets files aside.
 
-Any folder on the way to them may be a link, a mount, or both. Links are resolved here, once; a run works with what came of it.
+Any directory on the path may be a symlink, a mount point or both. Symlinks are resolved once, in this module, and a run
+uses only the resolved paths.
 """
 
 from __future__ import annotations
@@ -19,8 +20,12 @@ from requorum.survey.readers import causes
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Folder:
-    """A folder with its links resolved. Files can be renamed between folders of one ``volume`` (a mount of a device); ``root``:
-    it is where that begins, so nothing beside it is on the same one. ``linked``: a link led to it."""
+    """A directory with its symlinks resolved.
+
+    - ``volume``: the device and mount point. Files can be renamed only within one volume.
+    - ``root``: the directory is the root of its volume, so its siblings are on a different one.
+    - ``linked``: the original path was a symlink.
+    """
 
     path: str
     volume: str
@@ -30,7 +35,10 @@ class Folder:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Obstacle:
-    """Why a run could not change a member's files, and what to do about it. ``read_only``: etcd cannot, either."""
+    """A problem that keeps a run from changing a member's files, and its remedy.
+
+    ``read_only`` means that etcd cannot write to the files either.
+    """
 
     why: str = ""
     remedy: str = ""
@@ -38,22 +46,26 @@ class Obstacle:
 
 
 def read_place(layout: Layout) -> DiskLayout | Unknown:
-    """Where the files lie, and where a run may put its own."""
+    """Return a member's resolved directories, work directories and free space."""
     try:
         member = os.path.dirname(layout.snap_dir)
-        data, inner, snap, wal = (_folder(one) for one in (layout.data_dir, member, layout.snap_dir, layout.wal_dir))
-        own = [*_own(snap.path, log=False), *_own(wal.path, log=True)]
-        empty = [folder for folder in (snap, wal) if not any(os.path.dirname(path) == folder.path for path in own)]
+        data, inner, snap, wal = (_folder(name) for name in (layout.data_dir, member, layout.snap_dir, layout.wal_dir))
+        etcd_files = [*_own(snap.path, log=False), *_own(wal.path, log=True)]
+        empty = [
+            directory
+            for directory in (snap, wal)
+            if not any(os.path.dirname(path) == directory.path for path in etcd_files)
+        ]
         return place_of(
             data,
             inner,
             snap,
             wal,
-            used=sum(os.lstat(one).st_blocks * 512 for one in own),
+            used=sum(os.lstat(name).st_blocks * 512 for name in etcd_files),
             free=files.free_bytes(Path(snap.path)),
             wal_free=files.free_bytes(Path(wal.path)),
             obstacle=not_mounted(empty, mounts.wanted_mounts())
-            or _obstacle([layout.data_dir, member, layout.snap_dir, layout.wal_dir], own),
+            or _obstacle([layout.data_dir, member, layout.snap_dir, layout.wal_dir], etcd_files),
         )
     except OSError as err:
         return Unknown(code=causes.code_of(err), unknown=f"{err.filename or layout.data_dir}: {err.strerror}")
@@ -62,11 +74,15 @@ def read_place(layout: Layout) -> DiskLayout | Unknown:
 def place_of(
     data: Folder, member: Folder, snap: Folder, wal: Folder, *, used: int, free: int, wal_free: int, obstacle: Obstacle
 ) -> DiskLayout:
-    """What a run keeps lies beside the data dir; what it takes out of a folder on another volume lies beside that one."""
+    """Build the disk layout from resolved directories.
+
+    The main work directory is next to the data dir. A snap or WAL directory on another volume gets its own work
+    directory.
+    """
     work = _beside(data)
-    together = os.path.dirname(snap.path) == member.path and snap.volume == member.volume
-    snap_work = work if snap.volume == data.volume else _beside(member if together else snap)
-    apart = wal.path != f"{os.path.dirname(snap.path)}/wal" or wal.volume != snap.volume
+    snap_in_member = os.path.dirname(snap.path) == member.path and snap.volume == member.volume
+    snap_work = work if snap.volume == data.volume else _beside(member if snap_in_member else snap)
+    wal_separate = wal.path != f"{os.path.dirname(snap.path)}/wal" or wal.volume != snap.volume
     inside = wal.path.startswith(f"{data.path}/") and wal.volume == data.volume
     return DiskLayout(
         data_dir=data.path,
@@ -74,9 +90,9 @@ def place_of(
         wal_dir=wal.path,
         work=work,
         snap_work=snap_work,
-        wal_work=snap_work if not apart else work if inside else _beside(wal),
-        wal_apart=apart,
-        wal_inside=apart and wal.path.startswith(f"{data.path}/"),
+        wal_work=snap_work if not wal_separate else work if inside else _beside(wal),
+        wal_apart=wal_separate,
+        wal_inside=wal_separate and wal.path.startswith(f"{data.path}/"),
         used=used,
         free=free,
         wal_free=wal_free,
@@ -87,97 +103,109 @@ def place_of(
     )
 
 
-def _beside(folder: Folder) -> str:
-    return f"{folder.path}/.requorum" if folder.root else f"{folder.path}.requorum"
+def _beside(directory: Folder) -> str:
+    return f"{directory.path}/.requorum" if directory.root else f"{directory.path}.requorum"
 
 
-def _folder(named: str) -> Folder:
-    path = nearest = os.path.realpath(named)
+def _folder(original_path: str) -> Folder:
+    path = nearest = os.path.realpath(original_path)
     while not os.path.exists(nearest):
         nearest = os.path.dirname(nearest)
-    points = {str(mount) for mount in mounts.mounts()} | {"/"}
-    point = nearest
-    while point not in points:
-        point = os.path.dirname(point)
+    mount_points = {str(mount) for mount in mounts.mounts()} | {"/"}
+    mount_point = nearest
+    while mount_point not in mount_points:
+        mount_point = os.path.dirname(mount_point)
     device = os.stat(nearest).st_dev
-    root = nearest == path and (point == path or os.stat(os.path.dirname(path)).st_dev != device)
-    return Folder(path=path, volume=f"{device} {point}", root=root, linked=os.path.islink(named))
+    root = nearest == path and (mount_point == path or os.stat(os.path.dirname(path)).st_dev != device)
+    return Folder(path=path, volume=f"{device} {mount_point}", root=root, linked=os.path.islink(original_path))
 
 
-def _own(folder: str, *, log: bool) -> list[str]:
-    return [f"{folder}/{name}" for name in member_files.names_in(Path(folder), log=log)]
+def _own(directory: str, *, log: bool) -> list[str]:
+    return [f"{directory}/{name}" for name in member_files.names_in(Path(directory), log=log)]
 
 
-def _obstacle(folders: list[str], own: list[str]) -> Obstacle:
-    """The first thing that would keep a run from moving a member's files."""
-    for path in folders:
+def _obstacle(directories: list[str], etcd_files: list[str]) -> Obstacle:
+    """Return the first problem that would keep a run from moving a member's files, or an empty obstacle."""
+    for path in directories:
         if os.path.islink(path) and not os.path.isdir(path):
             return leads_nowhere(path, os.path.realpath(path))
-    points = {str(mount) for mount in mounts.mounts()}
-    for path in own:
+    mount_points = {str(mount) for mount in mounts.mounts()}
+    for path in etcd_files:
         if os.path.islink(path):
             return is_link(path, os.path.realpath(path)) if os.path.exists(path) else is_empty_link(path)
-        if path in points:
+        if path in mount_points:
             return Obstacle(
-                why=f"{path} is a mount", remedy=f"umount {quote(path)}, put the file itself there, then plan again"
+                why=f"{path} is a mount point",
+                remedy=f"run `umount {quote(path)}`, copy the real file to that path, then rerun requorum",
             )
-    for path in [folder for folder in folders if os.path.isdir(folder)]:
+    for path in [directory for directory in directories if os.path.isdir(directory)]:
         if os.statvfs(path).f_flag & os.ST_RDONLY:
             return read_only(path)
-    if path := member_files.locked([Path(one) for one in (*folders, *own)]):
+    if path := member_files.locked([Path(name) for name in (*directories, *etcd_files)]):
         return Obstacle(
-            why=f"{path} may not be changed (chattr +i or +a)", remedy=f"chattr -i -a {quote(path)}, then plan again"
+            why=f"{path} is immutable or append-only (chattr +i or +a)",
+            remedy=f"run `chattr -i -a {quote(path)}`, then rerun requorum",
         )
     return Obstacle()
 
 
 def not_mounted(empty: Sequence[Folder], wanted: Sequence[str]) -> Obstacle | None:
-    """That a folder without data is where a disk should be mounted (``wanted``: by /etc/fstab), and is not: what looks like a
-    lost disk is whole, and whatever is written there now is hidden once it is mounted."""
-    for folder in empty:
-        point = folder.volume.partition(" ")[2]
+    """Return an obstacle if one of the ``empty`` directories is on a file system that should be mounted but is not.
+
+    ``wanted`` lists the mount points in /etc/fstab. The data may be intact on the unmounted disk, and mounting it later
+    would hide anything that is written to the directory now.
+    """
+    for directory in empty:
+        mount_point = directory.volume.partition(" ")[2]
         missing = [
-            path for path in wanted if len(path) > len(point) and f"{folder.path}/".startswith(f"{path.rstrip('/')}/")
+            path
+            for path in wanted
+            if len(path) > len(mount_point) and f"{directory.path}/".startswith(f"{path.rstrip('/')}/")
         ]
         if missing:
             path = max(missing, key=len)
             return Obstacle(
-                why=f"/etc/fstab wants a disk at {path}, and none is mounted there: its data may be on that disk",
-                remedy=f"mount {quote(path)}, then plan again; if that disk is lost, first remove it from /etc/fstab",
+                why=f"{path} is listed in /etc/fstab but is not mounted; the member's data may be on that disk",
+                remedy=f"run `mount {quote(path)}`, or remove the /etc/fstab entry if the disk is lost; then "
+                "rerun requorum",
             )
     return None
 
 
 def leads_nowhere(path: str, target: str) -> Obstacle:
-    """A link in the place of a folder, without what it leads to: a disk that was not mounted after the outage."""
+    """Return the obstacle for a broken symlink to a directory. Typically, its disk was not mounted after the outage."""
     return Obstacle(
-        why=f"{path} is a link to {target}, and no folder is there",
-        remedy=f"mount the disk that {target} lies on, then plan again",
+        why=f"{path} is a symlink to {target}, which is missing or is not a directory",
+        remedy=f"mount the disk that contains {target}, then rerun requorum",
     )
 
 
 def is_link(path: str, target: str) -> Obstacle:
-    """A link in the place of a file: etcd itself replaces such a link by a file (at a defragmentation, or a snapshot)."""
+    """Return the obstacle for an etcd file that is a symlink.
+
+    etcd itself replaces such a symlink with a regular file when it defragments or receives a snapshot.
+    """
     return Obstacle(
-        why=f"{path} is a link to {target}; a folder may be a link, a file of etcd's may not",
-        remedy=f"put the file itself there, with etcd stopped: "
-        f"cp -p --remove-destination {quote(target)} {quote(path)}; then plan again",
+        why=f"{path} is a symlink to {target}; symlinks are supported for etcd's directories, but not for its files",
+        remedy=f"with etcd stopped, run `cp -p --remove-destination {quote(target)} {quote(path)}` to replace "
+        "the symlink with the file, then rerun requorum",
     )
 
 
 def is_empty_link(path: str) -> Obstacle:
-    """A link in the place of a file, with nothing behind it: its disk is not mounted, or it leads to itself."""
+    """Return the obstacle for an etcd file that is a broken symlink, because of an unmounted disk or a symlink loop."""
     return Obstacle(
-        why=f"{path} is a link, and nothing is behind it",
-        remedy=f"mount the disk that it leads to (readlink {quote(path)}), or remove it if there is none; then plan again",
+        why=f"{path} is a broken symlink",
+        remedy=f"mount the disk that contains the target (see `readlink {quote(path)}`), or remove the symlink "
+        "if there is no such disk; then rerun requorum",
     )
 
 
 def read_only(path: str) -> Obstacle:
-    """A file system that the kernel, or somebody, has made read-only."""
-    again = f'mount -o remount,rw "$(findmnt -no TARGET -T {quote(path)})"'
+    """Return the obstacle for a read-only file system."""
+    remount = f'mount -o remount,rw "$(findmnt -no TARGET -T {quote(path)})"'
     return Obstacle(
         why=f"{path} is on a read-only file system",
-        remedy=f"find out why (dmesg) and repair it; then: {again}; then plan again",
+        remedy=f"check `dmesg` for the cause and repair the file system, run `{remount}`, then rerun requorum",
         read_only=True,
     )

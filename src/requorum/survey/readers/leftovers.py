@@ -1,7 +1,7 @@
-"""Look around a member's data dir: what lies in it and beside it that etcd would not read, and what is told of elsewhere.
+"""Scan for files that etcd would not read: in a member's data dir, next to it, and at paths in its configuration.
 
-Reads only, follows no link, and is bounded: a folder with a million files costs no more than one with some thousands. What
-is left out is named (:class:`Unread`). Runs on the hosts.
+The scan is read-only and does not follow symlinks. It is bounded, so only a few thousand files are examined, however
+large a directory is. Skipped paths are reported. Runs on the hosts.
 """
 
 from __future__ import annotations
@@ -41,7 +41,8 @@ from requorum.evidence.leftovers import (
 from requorum.evidence.model import LogEvidence
 from requorum.hosts.system import open_files, processes
 from requorum.hosts.timeouts import time_limit
-from requorum.survey.readers import old_data_dirs, server_log, wal
+from requorum.survey.readers import old_data_dirs, server_log
+from requorum.survey.readers import wal as wal_reader
 
 MOST_ENTRIES = 5000
 MOST_DEPTH = 6
@@ -49,18 +50,18 @@ MOST_DBS = 8
 MOST_FOLDERS = 8
 MOST_SHOWN = 100
 MOST_LOG = 1 << 30
-"""Bytes of another folder's log that are still read to tell how far it goes."""
+"""The maximum size, in bytes, of a leftover WAL that is read to find its last entry."""
 BEGINNING = 8
-"""Records at the beginning of a log among which is whose it is."""
+"""The number of records at the start of a WAL to search for the member id."""
 SECONDS = 20.0
 KEPT = ("lost+found", ".requorum")
 _SOUNDS = re.compile(r"etcd|snap|backup|\.db$", re.IGNORECASE)
 _ONE_WAY = ("", "finished", "rolling back", "rolled back")
-"""States of a run, in the order in which they follow each other (:mod:`requorum.run.state.journal`)."""
+"""The states of a run in the order in which they can occur (see :mod:`requorum.run.state.journal`)."""
 
 
 class _Look:
-    """One look around, and what is left of its bounds."""
+    """The results of a scan in progress, and its remaining budget of files and time."""
 
     def __init__(self, layout: datadir.Layout, others: Sequence[str]) -> None:
         self.layout = layout
@@ -69,10 +70,10 @@ class _Look:
         if os.path.realpath(layout.wal_dir) != os.path.join(self.data_dir, "member", "wal"):
             self.others.add(os.path.realpath(layout.wal_dir))
         self.files: list[FoundFile] = []
-        self.folders: dict[str, FoundFolder] = {}
-        self.strangers: set[str] = set()
+        self.directories: dict[str, FoundFolder] = {}
+        self.unrelated: set[str] = set()
         self.unread: list[Unread] = []
-        self.left = MOST_ENTRIES
+        self.remaining = MOST_ENTRIES
         self.deadline = time.monotonic() + SECONDS
 
     def skip(self, path: str, why: str) -> None:
@@ -80,20 +81,20 @@ class _Look:
             self.unread.append(Unread(path=path, why=why))
 
     def entries(self, folder: str) -> Iterator[os.DirEntry[str]]:
-        """What is in a folder, as far as the bounds go."""
+        """Yield a directory's entries in name order until the scan's file or time limit is reached."""
         try:
-            with os.scandir(folder) as found:
-                listed = sorted(found, key=lambda entry: entry.name)
+            with os.scandir(folder) as listing:
+                listed = sorted(listing, key=lambda entry: entry.name)
         except (FileNotFoundError, NotADirectoryError):
             return
         except OSError as err:
             self.skip(folder, err.strerror or str(err))
             return
         for entry in listed:
-            if self.left <= 0 or time.monotonic() > self.deadline:
-                self.skip(folder, "too much lies there to look at all of it")
+            if self.remaining <= 0 or time.monotonic() > self.deadline:
+                self.skip(folder, "the scan reached its file or time limit")
                 return
-            self.left -= 1
+            self.remaining -= 1
             yield entry
 
     def add(self, entry: os.DirEntry[str], kind: str, *, inside: bool, name: str = "") -> None:
@@ -107,22 +108,22 @@ class _Look:
             self.files.append(FoundFile(path=path, kind=kind, inside=inside, size=size, modified=_when(info)))
 
     def inside(self, folder: str, relative: str = "", depth: int = 0, *, foreign: bool = False) -> None:
-        """The data dir; a foreign folder in it is shown as one, but dbs in it each."""
+        """Scan the data dir recursively. A directory that is not etcd's is reported as one item, plus any dbs in it."""
         for entry in self.entries(folder):
             path = f"{relative}{entry.name}"
             if entry.name in KEPT or os.path.realpath(entry.path) in self.others - {self.data_dir}:
                 continue
             if entry.is_dir(follow_symlinks=False):
-                own = ownfiles.is_own_folder(path) and not foreign
-                if not own and datadir.holds_member(entry.path):
-                    self.folders[entry.path] = FoundFolder(path=entry.path, inside=True)
+                is_etcd_dir = ownfiles.is_own_folder(path) and not foreign
+                if not is_etcd_dir and datadir.holds_member(entry.path):
+                    self.directories[entry.path] = FoundFolder(path=entry.path, inside=True)
                     continue
-                if not own and not foreign:
+                if not is_etcd_dir and not foreign:
                     self.add(entry, FOREIGN, inside=True, name=f"{entry.path}/")
                 if depth < MOST_DEPTH:
-                    self.inside(entry.path, f"{path}/", depth + 1, foreign=foreign or not own)
+                    self.inside(entry.path, f"{path}/", depth + 1, foreign=foreign or not is_etcd_dir)
                 else:
-                    self.skip(entry.path, "it lies too deep")
+                    self.skip(entry.path, "the directory is nested too deeply")
                 continue
             self.file(entry, path, foreign=foreign)
 
@@ -139,7 +140,7 @@ class _Look:
         self.own_file(entry)
 
     def own_file(self, entry: os.DirEntry[str]) -> None:
-        """A file that etcd made: only those that it sets aside, or left half written, are shown."""
+        """Record one of etcd's own files if it is a ``.wal.broken`` copy, a received snapshot or a temporary file."""
         if entry.name.endswith(".wal.broken"):
             self.add(entry, CUT_OFF_LOG, inside=True)
         elif entry.name.endswith(".snap.db"):
@@ -148,11 +149,11 @@ class _Look:
             self.add(entry, TEMPORARY, inside=True)
 
     def elsewhere(self, named: str, usual: str) -> None:
-        """A folder of etcd's that lies outside the data dir, by a setting or by links."""
-        folder = os.path.realpath(named)
-        if folder == os.path.join(self.data_dir, usual):
+        """Scan a snap or WAL directory if a setting or a symlink has moved it from its usual place in the data dir."""
+        directory = os.path.realpath(named)
+        if directory == os.path.join(self.data_dir, usual):
             return
-        for entry in self.entries(folder):
+        for entry in self.entries(directory):
             if entry.is_dir(follow_symlinks=False) or entry.name in KEPT:
                 continue
             if ownfiles.is_own(f"{usual}/{entry.name}"):
@@ -161,48 +162,58 @@ class _Look:
                 self.add(entry, DB if self.is_db(entry) else FOREIGN, inside=True)
 
     def beside(self, *, empty: bool) -> None:
-        """The folder that the data dir lies in: snapshots, and other folders that hold a member."""
-        parent, own = os.path.split(self.data_dir)
-        strangers: list[str] = []
+        """Scan the data dir's parent for snapshots and for other directories with member data."""
+        parent, data_dir_name = os.path.split(self.data_dir)
+        unrelated: list[str] = []
         for entry in self.entries(parent):
-            if os.path.realpath(entry.path) in self.others or entry.name == f"{own}.requorum" or entry.is_symlink():
+            if (
+                os.path.realpath(entry.path) in self.others
+                or entry.name == f"{data_dir_name}.requorum"
+                or entry.is_symlink()
+            ):
                 continue
             if not entry.is_dir(follow_symlinks=False):
                 if self.is_db(entry, beside=True):
                     self.add(entry, DB, inside=False)
-            elif empty or own in entry.name or entry.name in own:
+            elif empty or data_dir_name in entry.name or entry.name in data_dir_name:
                 self.folder(entry.path)
             else:
-                strangers.append(entry.path)
+                unrelated.append(entry.path)
         if empty and parent != "/var/lib" and self.data_dir.startswith("/var/lib/"):
             for entry in self.entries("/var/lib"):
                 if entry.name.startswith("etcd") and not self.data_dir.startswith(f"{entry.path}/"):
                     self.folder(entry.path)
-        before = set(self.folders)
-        for path in strangers:
+        before = set(self.directories)
+        for path in unrelated:
             self.folder(path, deep=False)
-        self.strangers = set(self.folders) - before
+        self.unrelated = set(self.directories) - before
 
     def folder(self, path: str, named_in: str = "", *, deep: bool = True) -> None:
-        """Another folder, if it holds a member: as a data dir, as the inside of one, or one folder further down."""
-        within_it = (
+        """Record ``path`` if it is a data dir or a ``member`` directory. With ``deep``, also try its direct
+        subdirectories.
+        """
+        children = (
             [f"{path}/{name}" for name in _names(path) if name not in KEPT] if deep and os.path.isdir(path) else []
         )
-        for place in (path, *within_it):
-            real = os.path.realpath(place)
+        for candidate in (path, *children):
+            real = os.path.realpath(candidate)
             data_dir = os.path.dirname(real) if real.endswith("/member") else real
             surveyed = {real, data_dir} & self.others
-            known = {real, f"{real}/member", data_dir} & {*self.folders}
+            known = {real, f"{real}/member", data_dir} & {*self.directories}
             if surveyed or real.startswith(f"{self.data_dir}.requorum/") or known:
                 continue
             if datadir.holds_member(real) or datadir.holds_member(f"{real}/member"):
-                self.folders[real] = FoundFolder(
+                self.directories[real] = FoundFolder(
                     path=real, named_in=named_in, inside=real.startswith(f"{self.data_dir}/")
                 )
                 return
 
     def is_db(self, entry: os.DirEntry[str], *, beside: bool = False) -> bool:
-        """Whether a file begins as a bbolt file does. One ``beside`` the data dir is missed only if its name says so."""
+        """Return whether a file has a bbolt header.
+
+        An unreadable file is reported as skipped. If it is ``beside`` the data dir, it is reported only if its name
+        suggests etcd data.
+        """
         try:
             if not stat.S_ISREG(entry.stat(follow_symlinks=False).st_mode):
                 return False
@@ -228,42 +239,48 @@ def look(
     member_id: int = 0,
     log_of: Sequence[str] = (),
 ) -> Leftovers:
-    """Look around one member. ``configs`` are its files of configuration; with ``units`` the host's own units and manifests
-    count as such, too. ``others`` are folders that are surveyed anyhow; ``pids`` are the processes that run on it.
+    """Scan for one member's leftover files and directories.
 
-    A folder beside its own that has neither a name like it, nor its ``member_id``, nor its peer URLs is somebody else's."""
+    - ``configs``: the member's configuration files, which are searched for earlier data dirs.
+    - ``units``: also search the host's etcd units and manifests.
+    - ``others``: directories to skip because they are surveyed separately.
+    - ``pids``: the processes that use the member's files.
+
+    A sibling directory is ignored unless it has a similar name, the same ``member_id`` or one of the member's peer
+    URLs.
+    """
     layout = datadir.layout_of(data_dir, wal_dir, inner)
-    found = _Look(layout, others)
+    scanner = _Look(layout, others)
     if inner == "member":
-        found.inside(found.data_dir)
-        found.elsewhere(layout.snap_dir, "member/snap")
-        found.elsewhere(layout.wal_dir, "member/wal")
+        scanner.inside(scanner.data_dir)
+        scanner.elsewhere(layout.snap_dir, "member/snap")
+        scanner.elsewhere(layout.wal_dir, "member/wal")
         for path, file in old_data_dirs.named(configs, units).items():
-            found.folder(path, file)
+            scanner.folder(path, file)
         empty = not os.path.exists(layout.db) and not _names(layout.wal_dir)
-        found.beside(empty=empty)
+        scanner.beside(empty=empty)
     else:
-        for folder in (layout.snap_dir, layout.wal_dir):
-            for entry in found.entries(folder):
-                found.own_file(entry)
+        for directory in (layout.snap_dir, layout.wal_dir):
+            for entry in scanner.entries(directory):
+                scanner.own_file(entry)
     keys = v2keys.read(layout.snap_dir, layout.wal_dir)
     if keys.unread:
-        found.skip(layout.wal_dir, f"looked through for v2 keys in part only: {keys.unread}")
+        scanner.skip(layout.wal_dir, f"the search for v2 keys is incomplete: {keys.unread}")
     return Leftovers(
-        files=tuple(_with_facts(found)),
-        folders=tuple(_folders(found, member_id, _urls_of(layout.db, member_id))),
-        runs=tuple(_runs(found)),
+        files=tuple(_with_facts(scanner)),
+        folders=tuple(_folders(scanner, member_id, _urls_of(layout.db, member_id))),
+        runs=tuple(_runs(scanner)),
         held=_held(layout, pids),
         v2_keys=keys.count,
         v2_some=keys.some,
-        unread=tuple(found.unread),
+        unread=tuple(scanner.unread),
         written=server_log.read(log_of),
     )
 
 
-def _names(folder: str) -> list[str]:
+def _names(directory: str) -> list[str]:
     try:
-        return sorted(os.listdir(folder))[:MOST_ENTRIES]
+        return sorted(os.listdir(directory))[:MOST_ENTRIES]
     except OSError:
         return []
 
@@ -274,7 +291,7 @@ def _when(info: os.stat_result) -> str:
 
 
 def _facts_of(path: str) -> dict[str, Any]:
-    """What a db says of itself, as fields of what was found; ``note`` where it cannot be read."""
+    """Return a db's metadata as fields of a leftover file or directory. ``note`` describes any read error or damage."""
     try:
         facts = dbfile.read_facts(path)
     except EtcdFileError as err:
@@ -288,14 +305,14 @@ def _facts_of(path: str) -> dict[str, Any]:
     }
 
 
-def _with_facts(found: _Look) -> Iterator[FoundFile]:
-    """The files, the newest dbs among them with what they hold."""
-    dbs = sorted((file for file in found.files if file.kind in (DB, RECEIVED_DB)), key=lambda file: file.modified)
+def _with_facts(scanner: _Look) -> Iterator[FoundFile]:
+    """Yield the leftover files, adding metadata to the newest dbs among them."""
+    dbs = sorted((file for file in scanner.files if file.kind in (DB, RECEIVED_DB)), key=lambda file: file.modified)
     newest = {file.path for file in dbs[-MOST_DBS:]}
-    for file in found.files:
+    for file in scanner.files:
         if file.path not in newest:
             if file.kind in (DB, RECEIVED_DB):
-                found.skip(file.path, f"only the {MOST_DBS} newest dbs are looked at")
+                scanner.skip(file.path, f"only the {MOST_DBS} newest dbs are inspected")
             yield file
             continue
         fields = {
@@ -308,23 +325,30 @@ def _with_facts(found: _Look) -> Iterator[FoundFile]:
         yield FoundFile(**fields, **_facts_of(file.path))  # type: ignore[arg-type]
 
 
-def _folders(found: _Look, member_id: int, urls: set[str]) -> Iterator[FoundFolder]:
-    """The folders with what they hold, those of others left out: of another member, and of one with none of these peer URLs."""
-    for number, folder in enumerate(found.folders.values()):
+def _folders(scanner: _Look, member_id: int, urls: set[str]) -> Iterator[FoundFolder]:
+    """Yield the leftover directories with their metadata.
+
+    A directory with an unrelated name is included only if it matches ``member_id`` or one of the peer ``urls``.
+    """
+    for number, directory in enumerate(scanner.directories.values()):
         if number >= MOST_FOLDERS:
-            if folder.path not in found.strangers:
-                found.skip(folder.path, f"only {MOST_FOLDERS} folders are looked into")
+            if directory.path not in scanner.unrelated:
+                scanner.skip(directory.path, f"only the first {MOST_FOLDERS} directories are inspected")
             continue
-        if folder.path not in found.strangers or _is_kin(folder.path, member_id, urls):
-            yield _told(folder, found)
-        elif not os.path.exists(_layout(folder.path).db) and urls & set((told := _told(folder, found)).urls):
-            yield told
+        if directory.path not in scanner.unrelated or _is_kin(directory.path, member_id, urls):
+            yield _told(directory, scanner)
+        elif not os.path.exists(_layout(directory.path).db) and urls & set(
+            (described := _told(directory, scanner)).urls
+        ):
+            yield described
 
 
 def _is_kin(path: str, member_id: int, urls: set[str]) -> bool:
-    """Whether a folder is this member's, by its id, or by its peer URLs: the data of before a restore."""
-    whose = _whose(path)
-    return (whose == member_id and whose > 0) or bool(urls & _urls_of(_layout(path).db, whose))
+    """Return whether a directory has this member's data. It matches by member id or, if it predates a restore, by peer
+    URL.
+    """
+    owner_id = _whose(path)
+    return (owner_id == member_id and owner_id > 0) or bool(urls & _urls_of(_layout(path).db, owner_id))
 
 
 def _layout(path: str) -> datadir.Layout:
@@ -332,7 +356,7 @@ def _layout(path: str) -> datadir.Layout:
 
 
 def _urls_of(db: str, member_id: int) -> set[str]:
-    """The peer URLs of a member, as a db knows them."""
+    """Return a member's peer URLs as recorded in a db."""
     try:
         return {url for member in dbfile.read_facts(db).members if member.id == member_id for url in member.peer_urls}
     except EtcdFileError:
@@ -340,7 +364,7 @@ def _urls_of(db: str, member_id: int) -> set[str]:
 
 
 def _whose(path: str) -> int:
-    """The member whose log lies in a folder, by what its first file begins with; 0 where that does not tell."""
+    """Return the member id at the start of a directory's WAL, or 0 if it cannot be read."""
     try:
         for record in itertools.islice(waldir.records_of(_layout(path).wal_dir), BEGINNING):
             if record.type == chain.METADATA and record.sound:
@@ -350,10 +374,10 @@ def _whose(path: str) -> int:
     return 0
 
 
-def _told(folder: FoundFolder, found: _Look) -> FoundFolder:
-    """A folder with what its db and its log say."""
-    layout = _layout(folder.path)
-    fields: dict[str, Any] = {"path": folder.path, "inside": folder.inside, "named_in": folder.named_in}
+def _told(directory: FoundFolder, scanner: _Look) -> FoundFolder:
+    """Return a leftover directory with the metadata of its db and WAL."""
+    layout = _layout(directory.path)
+    fields: dict[str, Any] = {"path": directory.path, "inside": directory.inside, "named_in": directory.named_in}
     facts = None
     if os.path.exists(layout.db):
         fields.update(db=layout.db, modified=_when(os.stat(layout.db)), **_facts_of(layout.db))
@@ -363,33 +387,33 @@ def _told(folder: FoundFolder, found: _Look) -> FoundFolder:
             facts = None
     try:
         size = sum(os.stat(segment.path).st_size for segment in waldir.segments_of(layout.wal_dir))
-        if size > MOST_LOG or time.monotonic() > found.deadline:
-            found.skip(layout.wal_dir, "its log is too large to be read in passing")
+        if size > MOST_LOG or time.monotonic() > scanner.deadline:
+            scanner.skip(layout.wal_dir, "the WAL exceeds the scan's size or time limit")
             return FoundFolder(**fields)
-        _, log = wal.read(layout, facts, in_full=False)
+        _, wal = wal_reader.read(layout, facts, in_full=False)
     except (EtcdFileError, OSError) as err:
         fields["note"] = fields.get("note") or str(err)
         return FoundFolder(**fields)
-    if isinstance(log, LogEvidence):
+    if isinstance(wal, LogEvidence):
         fields.update(
-            cluster_id=log.cluster_id, member_id=log.member_id, last_term=log.last_term, last_index=log.last_index
+            cluster_id=wal.cluster_id, member_id=wal.member_id, last_term=wal.last_term, last_index=wal.last_index
         )
-        fields.setdefault("urls", tuple(url for peer in log.peers for url in peer.peer_urls))
+        fields.setdefault("urls", tuple(url for peer in wal.peers for url in peer.peer_urls))
     else:
-        fields["note"] = fields.get("note") or log.unknown
+        fields["note"] = fields.get("note") or wal.unknown
     return FoundFolder(**fields)
 
 
-def _runs(found: _Look) -> Iterator[FoundRun]:
-    """What runs of requorum's own keep beside the data dir."""
-    for work in (f"{found.data_dir}.requorum", f"{found.data_dir}/.requorum"):
-        for entry in found.entries(work):
+def _runs(scanner: _Look) -> Iterator[FoundRun]:
+    """Yield the requorum runs that have files in the member's work directory."""
+    for work in (f"{scanner.data_dir}.requorum", f"{scanner.data_dir}/.requorum"):
+        for entry in scanner.entries(work):
             plan = f"{entry.path}/plan.json"
             if not os.path.isfile(plan):
                 continue
             document = _json(plan)
             if document is None:
-                found.skip(plan, "it is no plan of a run")
+                scanner.skip(plan, "the file cannot be read as a run's plan")
                 continue
             lines = _journal(f"{entry.path}/journal.jsonl")
             events = [line.get("event") for line in lines]
@@ -398,9 +422,9 @@ def _runs(found: _Look) -> Iterator[FoundRun]:
             least_revision, bumped_from = _start(lines)
             counts = [line.get("writes") for line in lines if line.get("event") == "discarding"]
             holds = [
-                one
-                for one in ("old", "old-wal", "copy", "copy-wal", "rolled-back", "rolled-back-wal")
-                if _names(f"{entry.path}/{one}")
+                name
+                for name in ("old", "old-wal", "copy", "copy-wal", "rolled-back", "rolled-back-wal")
+                if _names(f"{entry.path}/{name}")
             ]
             yield FoundRun(
                 run=entry.name,
@@ -430,7 +454,7 @@ def _json(path: str) -> dict[str, Any] | None:
 
 
 def _journal(path: str) -> list[dict[str, Any]]:
-    """Return the lines of a journal that can be read."""
+    """Return a journal's records, skipping unreadable lines."""
     lines = []
     with contextlib.suppress(OSError), open(path, "rb", opener=open_regular) as file:
         for line in file.read(64 << 20).splitlines():
@@ -440,18 +464,23 @@ def _journal(path: str) -> list[dict[str, Any]]:
 
 
 def _results(lines: Sequence[dict[str, Any]]) -> dict[str, Any]:
-    """Return the last result of each step, by its id without the number."""
+    """Return the last result of each step, keyed by the step id without its numeric prefix."""
     return {str(line.get("step")).partition("-")[2]: line.get("result") for line in lines if line.get("result")}
 
 
 def _undone(lines: Sequence[dict[str, Any]], run: str) -> bool:
-    """Return whether a later run recorded at its cleanup that it was rebuilt from this run's rolled-back data."""
+    """Return whether a later run rebuilt the cluster from this run's rolled-back data, as recorded by that run's
+    cleanup.
+    """
     later = [line.get("facts") for line in lines if line.get("event") == "superseded"]
     return any(isinstance(facts, dict) and facts.get("restores") == run for facts in later)
 
 
 def _start(lines: Sequence[dict[str, Any]]) -> tuple[int, int]:
-    """Return the lowest revision at which a run's members start, and the highest that they had before a bump, or 0."""
+    """Return the lowest revision at which a run's members start, and the revision before the bump.
+
+    Each is 0 if it is unknown or does not apply.
+    """
     try:
         decision = _results(lines)["look-again"]["decision"]
         least, before = int(decision["least_revision"]), int(decision["source"]["revision"]) if decision["bump"] else 0
@@ -461,7 +490,7 @@ def _start(lines: Sequence[dict[str, Any]]) -> tuple[int, int]:
 
 
 def _rebuilt(lines: Sequence[dict[str, Any]]) -> tuple[int, int, str]:
-    """Return the cluster id that a rebuild proved, and the exact revision and the db of its source; zeros for other runs."""
+    """Return a verified rebuild's cluster id, exact source revision and source db. Other runs give ``(0, 0, "")``."""
     results = _results(lines)
     try:
         source, proof = results["look-again"]["decision"]["source"], results["prove"]
@@ -472,7 +501,7 @@ def _rebuilt(lines: Sequence[dict[str, Any]]) -> tuple[int, int, str]:
 
 
 def _held(layout: datadir.Layout, pids: Sequence[int]) -> tuple[HeldFile, ...]:
-    """What the processes hold under no name in the data dir."""
+    """Return the etcd files that the processes still have open but that were deleted or moved out of the data dir."""
     if not any(pids):
         return ()
     inodes = processes.inodes_of([Path(layout.data_dir), Path(layout.wal_dir)])

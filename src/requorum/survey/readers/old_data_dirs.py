@@ -1,5 +1,7 @@
-"""Data dirs that a host's configuration names, or named once: in env files, units and manifests, and in what was kept of
-them beside them (``etcd.env.bak``, ``etcd.env.2024-01-01~``, ``etcd.yaml.requorum-RUN``). Runs on the hosts.
+"""Find the data dirs in a host's current and earlier etcd configuration. Runs on the hosts.
+
+The search covers env files, units, manifests and their backups, such as ``etcd.env.bak``, ``etcd.env.2024-01-01~`` and
+``etcd.yaml.requorum-RUN``.
 """
 
 from __future__ import annotations
@@ -19,39 +21,44 @@ _NAMES = re.compile(
 
 
 def named(configs: Sequence[str], units: bool) -> dict[str, str]:
-    """Each path that looks like a data dir's, with the file that names it. ``units``: the host's own units and manifests of
-    etcd are looked through as well."""
-    out: dict[str, str] = {}
+    """Map each path that looks like a data dir to the configuration file that mentions it.
+
+    With ``units``, search the host's etcd units and manifests as well as ``configs``.
+    """
+    sources: dict[str, str] = {}
     for file in _files(configs, units)[:MOST_FILES]:
         for path in _paths_in(file):
-            out.setdefault(os.path.normpath(path), file)
-    return out
+            sources.setdefault(os.path.normpath(path), file)
+    return sources
 
 
 def _files(configs: Sequence[str], units: bool) -> list[str]:
-    """The files of configuration, and what begins with the name of one of them in the same folder."""
+    """Return the configuration files, and any sibling files whose names start with theirs."""
     paths = []
     for config in configs:
-        folder, name = os.path.split(config)
-        paths += [os.path.join(folder, path) for path in _names_in(folder) if path.lstrip(".").startswith(name)]
-    for folder in (*UNIT_FOLDERS, *MANIFEST_FOLDERS) if units else ():
-        paths += [os.path.join(folder, path) for path in _names_in(folder) if path.startswith("etcd")]
+        directory, name = os.path.split(config)
+        paths += [os.path.join(directory, path) for path in _names_in(directory) if path.lstrip(".").startswith(name)]
+    for directory in (*UNIT_FOLDERS, *MANIFEST_FOLDERS) if units else ():
+        paths += [os.path.join(directory, path) for path in _names_in(directory) if path.startswith("etcd")]
     for path in list(paths):
         if os.path.isdir(path):
             paths += [os.path.join(path, name) for name in _names_in(path)]
     return [path for path in dict.fromkeys(paths) if os.path.isfile(path)]
 
 
-def _names_in(folder: str) -> list[str]:
+def _names_in(directory: str) -> list[str]:
     try:
-        return sorted(os.listdir(folder))
+        return sorted(os.listdir(directory))
     except OSError:
         return []
 
 
 def _paths_in(file: str) -> list[str]:
     try:
-        with open(file, "rb") as opened:
-            return [os.fsdecode(name or other) for name, other in _NAMES.findall(opened.read(MOST_BYTES))]
+        with open(file, "rb") as stream:
+            return [
+                os.fsdecode(data_dir or volume_path)
+                for data_dir, volume_path in _NAMES.findall(stream.read(MOST_BYTES))
+            ]
     except OSError:
         return []

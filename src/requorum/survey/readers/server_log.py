@@ -1,7 +1,7 @@
-"""What an etcd wrote in its own log since its last start: an entry that it knew to be committed, a revision that it had.
+"""Read the highest committed index and revision that etcd has logged since its last start. Runs on the hosts.
 
-A disk that ends before either went back in time, or lost its tail, while etcd was down: no file of it tells that. Only the
-last start counts: what was written before it may be of another life of the member (a restore, a rollback). Runs on the hosts.
+A disk that ends before either value was rolled back or truncated while etcd was down, which its own files cannot show.
+Lines before the last start are ignored, because they may predate a restore or a rollback.
 """
 
 from __future__ import annotations
@@ -17,13 +17,13 @@ from requorum.hosts.system import commands, files, pod_logs, systemd
 
 LINES = 5000
 BYTES = 4 << 20
-"""So much is read, from the end: a member at rest writes some lines in five minutes."""
+"""The number of bytes to read from the end of a server log. An idle member logs a few lines every five minutes."""
 _START = re.compile(r"newRaft ([0-9a-f]{1,16}) \[.*commit: (\d{1,18}), applied: \d+, lastindex: \d+, lastterm: \d+\]$")
 _PLAIN = re.compile(
     r"^(?:\d\S* \d\S* )?I \| (?:etcdserver: (?:saved snapshot at index |start to snapshot \(applied: )(?P<index>\d{1,18})\b"
     r"|mvcc: finished scheduled compaction at (?P<revision>\d{1,18})\b)"
 )
-"""Of etcd 3.4, unless it logs as later versions do."""
+"""The pattern for snapshot and compaction lines in the plain-text log format of etcd 3.4."""
 _PLAIN_START = re.compile(r"^(?:raft\d\S* \d\S* )?INFO: (newRaft .*)")
 _FIELDS = ("snapshot-index", "local-member-applied-index", "commit-index", "compact-revision")
 _SAYS = re.compile("|".join((*_FIELDS, "newRaft")))
@@ -37,8 +37,10 @@ _SAID = (
 
 
 def read(source: Sequence[str]) -> ServerLogMarks:
-    """``source``: ("unit", its name), ("pod", its namespace, name and container) or ("file", the path of its log); nothing
-    where there is none."""
+    """Return the highest index and revision in a server log, or empty marks if there is no log.
+
+    ``source`` is ``("unit", name)``, ``("pod", namespace, name, container)`` or ``("file", path)``.
+    """
     if not source:
         return ServerLogMarks()
     kind, *names = source
@@ -60,21 +62,27 @@ def read(source: Sequence[str]) -> ServerLogMarks:
 
 
 def told(lines: Iterable[str], where: str) -> ServerLogMarks:
-    """What the lines since the last start say; nothing where none of them is of a start."""
-    index = revision = member = 0
+    """Return the highest index and revision logged since etcd's last start, or empty marks if no line shows a start."""
+    index = revision = member_id = 0
     for line in lines:
         if line.startswith("{"):
-            start, at, reached = _of_json(line) if _SAYS.search(line) else ("", 0, 0)
+            start, line_index, line_revision = _of_json(line) if _SAYS.search(line) else ("", 0, 0)
         else:
-            start, at, reached = _of_plain(line)
+            start, line_index, line_revision = _of_plain(line)
         if match := _START.search(start):
-            member, index, revision = int(match.group(1), 16), int(match.group(2)), 0
-        index, revision = max(index, at), max(revision, reached)
-    return ServerLogMarks(member_id=member, index=index, revision=revision, where=where) if member else ServerLogMarks()
+            member_id, index, revision = int(match.group(1), 16), int(match.group(2)), 0
+        index, revision = max(index, line_index), max(revision, line_revision)
+    return (
+        ServerLogMarks(member_id=member_id, index=index, revision=revision, where=where)
+        if member_id
+        else ServerLogMarks()
+    )
 
 
 def _of_json(line: str) -> tuple[str, int, int]:
-    """(how raft began, index, revision): a client's words are in none of these fields."""
+    """Return the raft startup message, index and revision in a JSON log line. Clients cannot inject text into these
+    fields.
+    """
     try:
         record = json.loads(line)
     except (ValueError, RecursionError):
