@@ -1,1 +1,1 @@
-"""A throwaway etcd on a private copy, cut off from every other member: a source is replayed, opened and proven there."""
+"""Replay and check a recovery source in a temporary etcd that runs on a private copy, isolated from all members."""

@@ -1,8 +1,8 @@
-"""The second opinion on what was built: every record of every db that counts, up to the built revision, must be in it.
+"""Check independently that the built snapshot has every record of every trusted db, up to its own revision.
 
-That is asked of the disks themselves, by digests under a key drawn for this one time: it shares no code with what ranked the
-sources and predicted the loss, so that it can contradict them. What a db lacks because it was compacted is explained: then
-what lives at that compaction must be the same, and all that was written since.
+The audit reads the disks directly and compares digests made with a one-time key. It shares no code with the ranking of
+sources or the loss prediction, so it can catch their mistakes. If a db was compacted, the keys that were live at the
+compaction and all later writes must match.
 """
 
 import itertools
@@ -20,12 +20,12 @@ from requorum.hosts.system import commands
 from requorum.workbench import build
 
 BLOCKS = 128
-"""A difference is told to lie in one of so many ranges of revisions."""
+"""The number of revision ranges that are compared separately, to locate a difference."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Db:
-    """A db, on its host."""
+    """The name and location of a db to audit."""
 
     name: str
     host: Connection
@@ -34,8 +34,12 @@ class Db:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Audit:
-    """``agree`` are the members whose records are all in what was built, up to the lower revision of the two, ``differ``
-    says of others what is not, ``untold`` of which it could not be told, and why."""
+    """The result of comparing the built snapshot with the members' dbs.
+
+    - ``agree``: the members whose records are all in the snapshot, up to the lower of the two revisions.
+    - ``differ``: a description of the difference for each db that does not match.
+    - ``untold``: the name of each member that could not be compared, with the reason.
+    """
 
     agree: tuple[str, ...]
     differ: tuple[str, ...]
@@ -44,8 +48,12 @@ class Audit:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Ahead:
-    """Members' dbs that were read before there was a built one: under which ``key``, at which ``marks``, and what came of each,
-    by its name and the stamp that its file had before."""
+    """Digests of the members' dbs, computed while the snapshot is still being built.
+
+    - ``key``: the hash key.
+    - ``marks``: the revisions at which the digests were taken.
+    - ``digests``: the results, keyed by member name and by the file's stamp before the read.
+    """
 
     key: str
     marks: tuple[int, ...]
@@ -53,16 +61,18 @@ class Ahead:
 
 
 def read_ahead(members: Sequence[Db], revision: int) -> Ahead | None:
-    """Read the dbs of fenced members for the :func:`audit` of one that is being built, and is to come to a revision. What
-    cannot be read is passed over: the audit tries again, and says why."""
+    """Compute the digests of fenced members' dbs in advance, for the audit of a snapshot expected at ``revision``.
+
+    Unreadable dbs are skipped. The audit retries them and reports the error.
+    """
     key = secrets.token_hex(32)
     try:
-        able = [db for db in members if db.host.has_python]
-        marks, stamped = _marks(able, revision), parallel_map(_stamped, able)
-        read = zip(stamped, parallel_map(_reader(key, marks), able), strict=True)
+        readable = [db for db in members if db.host.has_python]
+        marks, stamped = _marks(readable, revision), parallel_map(_stamped, readable)
+        results = zip(stamped, parallel_map(_reader(key, marks), readable), strict=True)
     except (RequorumError, OSError):
         return None
-    return Ahead(key=key, marks=marks, read={db: digests for db, digests in read if isinstance(digests, Digests)})
+    return Ahead(key=key, marks=marks, read={db: digests for db, digests in results if isinstance(digests, Digests)})
 
 
 def _stamped(db: Db) -> tuple[str, object]:
@@ -70,44 +80,44 @@ def _stamped(db: Db) -> tuple[str, object]:
 
 
 def audit(built: Db, members: Sequence[Db], inside: Sequence[Db] = (), ahead: Ahead | None = None) -> Audit:
-    """Compare a built db with those of the members; raises RequorumError only when what was built cannot be read.
+    """Compare the built snapshot with the members' dbs. Raises RequorumError if the snapshot cannot be read.
 
-    Of those ``inside`` all is known to be in it. What was read ``ahead`` is not read again, unless it was written to since, or
-    the built db ends or is compacted at a revision that nobody foresaw.
+    The dbs in ``contained`` are already known to be in the snapshot and are not read. The ``precomputed`` digests are
+    reused, unless the db has changed since or the snapshot has an unexpected revision or compact revision.
     """
     others = [db for db in members if db not in inside]
-    untold = [f"{db.name}: there is no Python on its host" for db in others if not db.host.has_python]
-    able = [db for db in others if db.host.has_python]
-    if not able:
-        return Audit(agree=tuple(db.name for db in inside), differ=(), untold=tuple(untold))
-    marks = _marks([built, *able])
+    not_compared = [f"{db.name}: the host has no Python" for db in others if not db.host.has_python]
+    readable = [db for db in others if db.host.has_python]
+    if not readable:
+        return Audit(agree=tuple(db.name for db in inside), differ=(), untold=tuple(not_compared))
+    marks = _marks([built, *readable])
     if ahead is None or ahead.marks != marks:
         ahead = Ahead(key=secrets.token_hex(32), marks=marks, read={})
-    known, read = ahead.read, _reader(ahead.key, marks)
-    whole, *theirs = parallel_map(
-        lambda db: read(db) if db is built else known.get(_stamped(db)) or read(db), [built, *able]
+    cached, read = ahead.read, _reader(ahead.key, marks)
+    built_digests, *member_digests = parallel_map(
+        lambda db: read(db) if db is built else cached.get(_stamped(db)) or read(db), [built, *readable]
     )
-    if isinstance(whole, str):
-        raise RequorumError(f"what was built cannot be read: {whole}")
+    if isinstance(built_digests, str):
+        raise RequorumError(f"the built snapshot cannot be read: {built_digests}")
     agree, differ = [db.name for db in inside], []
-    for db, digests in zip(able, theirs, strict=True):
+    for db, digests in zip(readable, member_digests, strict=True):
         if isinstance(digests, str):
-            untold.append(f"{db.name}: {digests}")
-        elif max(whole.compacted, digests.compacted) > min(whole.revision, digests.revision):
-            untold.append(f"{db.name}: it, or what was built, is compacted beyond the other's last revision")
-        elif why := difference(whole, digests):
-            differ.append(f"{db.name}'s db: {why}")
+            not_compared.append(f"{db.name}: {digests}")
+        elif max(built_digests.compacted, digests.compacted) > min(built_digests.revision, digests.revision):
+            not_compared.append(f"{db.name}: the db and the built snapshot have no revision in common after compaction")
+        elif mismatch := difference(built_digests, digests):
+            differ.append(f"{db.name}'s db: {mismatch}")
         else:
             agree.append(db.name)
-    return Audit(agree=tuple(agree), differ=tuple(differ), untold=tuple(untold))
+    return Audit(agree=tuple(agree), differ=tuple(differ), untold=tuple(not_compared))
 
 
 def _marks(dbs: Sequence[Db], *revisions: int) -> tuple[int, ...]:
-    """At which revisions some dbs are compared, with each other and with those that end at ``revisions``."""
+    """Return the revisions at which to compare ``dbs`` with each other and with dbs that end at ``revisions``."""
     try:
         facts = parallel_map(lambda db: db.host.call(dbfile.read_facts, db.path), dbs)
     except EtcdFileError as err:
-        raise RequorumError(f"a db cannot be read any more: {err}") from err
+        raise RequorumError(f"a db can no longer be read: {err}") from err
     compacted = [max(fact.compact_revision, 0) for fact in facts]
     return marks_for([*revisions, *(fact.revision for fact in facts)], [0, *compacted], BLOCKS)
 
@@ -123,28 +133,33 @@ def _reader(key: str, marks: tuple[int, ...]) -> Callable[[Db], Digests | str]:
 
 
 def difference(built: Digests, other: Digests) -> str:
-    """What another db holds up to the lower revision of the two that the built one does not hold the same; empty where
-    nothing. Both must have been read at the same marks, with one key."""
-    low, top = max(built.compacted, other.compacted), min(built.revision, other.revision)
-    numbers = {mark: number for number, mark in enumerate(built.marks)}
+    """Describe the first difference between two dbs up to the lower of their revisions, or return an empty string.
+
+    Both sets of digests must use the same marks and the same key.
+    """
+    low, high = max(built.compacted, other.compacted), min(built.revision, other.revision)
+    positions = {mark: position for position, mark in enumerate(built.marks)}
     assert built.marks == other.marks
-    assert low in numbers
-    assert top in numbers
-    if built.live[numbers[low]] != other.live[numbers[low]]:
-        return f"the keys that live at revision {low} are others, or have other values"
-    marks = [mark for mark in built.marks if low <= mark <= top]
+    assert low in positions
+    assert high in positions
+    if built.live[positions[low]] != other.live[positions[low]]:
+        return f"the keys or values at revision {low} differ from the built snapshot"
+    marks = [mark for mark in built.marks if low <= mark <= high]
     for before, after in itertools.pairwise(marks):
-        ours, theirs = (_written(digests, numbers[before], numbers[after]) for digests in (built, other))
-        if ours != theirs:
+        in_built, in_other = (_written(digests, positions[before], positions[after]) for digests in (built, other))
+        if in_built != in_other:
             return (
-                f"of revisions {before + 1} to {after} it holds {theirs[1]} records, and what was built {ours[1]}"
-                if ours[1] != theirs[1]
-                else f"the records of revisions {before + 1} to {after} are others"
+                (
+                    f"revisions {before + 1} to {after} have {in_other[1]} records in the db, but {in_built[1]} in the "
+                    "built snapshot"
+                )
+                if in_built[1] != in_other[1]
+                else f"the records of revisions {before + 1} to {after} differ from the built snapshot"
             )
     return ""
 
 
 def _written(digests: Digests, before: int, after: int) -> tuple[int, int]:
-    """The sum of what was written between two marks, and how many records that were."""
+    """Return the digest and the number of the records that were written between two marks."""
     total = (int(digests.written[after], 16) - int(digests.written[before], 16)) % (1 << 128)
     return total, digests.count[after] - digests.count[before]

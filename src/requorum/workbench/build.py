@@ -1,13 +1,12 @@
-"""Turn a source into a proper snapshot, in a throwaway etcd.
+"""Build a snapshot from a recovery source, using a temporary etcd.
 
-The db is restored as a cluster of one under a random token, so the copy has a cluster id and a member id that nobody
-else knows, and no peer to talk to. A member's own log is then written anew behind it: each entry above the db's index
-follows under the next index of the new log, committed in full by one hard state. Entries that speak of members become
-empty ones (they change no key, and the members they name do not exist here). A real etcd applies them, and its snapshot
-is taken at once, at the revision that was predicted.
+The db is restored as a single-member cluster with a random token, so it has new ids and no peers. The entries to replay
+are renumbered, appended to the new WAL and marked as committed. Membership entries are replaced with empty ones,
+because they change no keys and their members do not exist in this cluster. A real etcd then applies the entries, and
+its db becomes the snapshot, which must be at the predicted revision.
 
-It listens on sockets in a private folder, not on ports: no other etcd can answer in its place, and nobody else on the
-host can read there what is a cluster's whole state.
+The temporary etcd listens on Unix sockets in a private directory. No other etcd can respond in its place, and no other
+user on the host can read the cluster's data from it.
 """
 
 from __future__ import annotations
@@ -48,14 +47,16 @@ LEAST_QUOTA = 8 << 30
 _TERM = 1
 _BLOCK = 4 << 20
 CLIENT, _PEER = "localhost:1", "localhost:2"
-"""Sockets in the folder that etcd and etcdctl run in: a whole path can be too long for one."""
+"""The socket names, relative to the working directory of etcd and etcdctl. An absolute path could be too long for a
+socket.
+"""
 BENCH = "requorum-workbench"
-"""The name of the throwaway member: it stays in the snapshot's members, which every restore replaces."""
+"""The temporary member's name. It remains in the snapshot's member list, which every restore replaces."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Part:
-    """Entries ``first`` to ``last``, both included, of the log in a folder."""
+    """The entries ``first`` to ``last``, inclusive, of the WAL in ``wal_dir``."""
 
     wal_dir: str
     first: int
@@ -64,9 +65,11 @@ class Part:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Recipe:
-    """What to build: a db (an empty one where none is named), and the entries to replay onto it, in order.
+    """The inputs and the expected result of a snapshot build.
 
-    ``revision`` must come out, exactly when ``exact``, at most so otherwise.
+    - ``db``: the path of the base db, or an empty string to start from an empty store.
+    - ``parts``: the entries to replay, in order.
+    - ``revision``: the expected revision. It is an upper bound unless ``exact`` is set.
     """
 
     db: str
@@ -78,7 +81,10 @@ class Recipe:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Built:
-    """The db that came out. One that was not read in full is no sealed snapshot either: hashes are empty, the count is 0."""
+    """The snapshot that a build produced.
+
+    If it was not read in full, the file has no snapshot checksum, both hashes are empty and ``total_keys`` is 0.
+    """
 
     path: str
     sha256: str
@@ -89,29 +95,29 @@ class Built:
 
 
 @time_limit(3600.0)
-def build(recipe: Recipe, target: Path, bench: Path, binaries: Binaries, *, in_full: bool = True) -> Built:
-    """Build ``target`` from a recipe in the folder ``bench``, which is made and removed again.
+def build(recipe: Recipe, target: Path, build_dir: Path, binaries: Binaries, *, in_full: bool = True) -> Built:
+    """Build the snapshot ``target`` from a recipe. ``build_dir`` is created for the build and removed afterward.
 
-    Raises RequorumError when the source cannot be opened, or is not what was predicted; then there is no ``target``.
-    Without ``in_full`` it is left to the caller to :func:`read` it, and it has no sha256 behind its pages.
+    Raises RequorumError, without creating ``target``, if the source cannot be opened or does not match the prediction.
+    Without ``in_full``, no snapshot checksum is appended, and the caller must call :func:`verify_snapshot`.
     """
-    files.remove_made(bench)
-    files.make_dir(bench)
-    part = target.with_name(f".{target.name}.part")
-    files.remove_made(part)
+    files.remove_made(build_dir)
+    files.make_dir(build_dir)
+    partial_file = target.with_name(f".{target.name}.part")
+    files.remove_made(partial_file)
     try:
-        data_dir = _restore(recipe, bench, binaries)
+        data_dir = _restore(recipe, build_dir, binaries)
         last = _append_log(recipe, data_dir)
-        _apply(last, data_dir, bench, binaries)
-        os.replace(data_dir / "member" / "snap" / "db", part)
-        built = _check(recipe, part, target, in_full=in_full)
-        os.chmod(part, 0o600)
-        os.replace(part, target)
+        _apply(last, data_dir, build_dir, binaries)
+        os.replace(data_dir / "member" / "snap" / "db", partial_file)
+        built = _check(recipe, partial_file, target, in_full=in_full)
+        os.chmod(partial_file, 0o600)
+        os.replace(partial_file, target)
         _sync(target)
         return built
     finally:
-        files.remove_made(bench)
-        files.remove_made(part)
+        files.remove_made(build_dir)
+        files.remove_made(partial_file)
 
 
 def _sync(path: Path) -> None:
@@ -120,11 +126,11 @@ def _sync(path: Path) -> None:
     files.fsync_dir(path.parent)
 
 
-def restore_command(recipe: Recipe, db: str | Path, bench: Path, binaries: Binaries) -> list[str | Path]:
-    """Return the command that restores a db as a cluster of one with an identity of its own."""
+def restore_command(recipe: Recipe, db: str | Path, build_dir: Path, binaries: Binaries) -> list[str | Path]:
+    """Return the command that restores a db as a single-member cluster with a new, random identity."""
     peer = "http://127.0.0.1:1"
     return [
-        *(binaries.etcdutl, "snapshot", "restore", db, "--data-dir", bench / "data", "--name", BENCH),
+        *(binaries.etcdutl, "snapshot", "restore", db, "--data-dir", build_dir / "data", "--name", BENCH),
         *("--initial-cluster", f"{BENCH}={peer}", "--initial-advertise-peer-urls", peer),
         *("--initial-cluster-token", f"requorum-bench-{secrets.token_hex(16)}"),
         *(() if recipe.saved_snapshot else ("--skip-hash-check",)),
@@ -132,69 +138,71 @@ def restore_command(recipe: Recipe, db: str | Path, bench: Path, binaries: Binar
 
 
 def not_restored(db: str, err: commands.ProgramError) -> RequorumError:
-    """Return the error for a db that etcdutl refuses."""
+    """Return the error for a db that etcdutl fails to restore."""
     return RequorumError(
-        f"{db} cannot be restored: {err}", hint="another source may still do: requorum plan --source ID"
+        f"{db} cannot be restored: {err}", hint="run `requorum plan --source ID` to try another source"
     )
 
 
-def _restore(recipe: Recipe, bench: Path, binaries: Binaries) -> Path:
+def _restore(recipe: Recipe, build_dir: Path, binaries: Binaries) -> Path:
     """Restore the db, and return its data dir."""
     db = recipe.db
     if not db:
-        db = str(bench / "empty.db")
+        db = str(build_dir / "empty.db")
         Path(db).write_bytes(emptydb.content())
-    copy, limit = bench / "copy.db", seconds_for(files.size_of(str(db)))
+    copy, limit = build_dir / "copy.db", seconds_for(files.size_of(str(db)))
     try:
         try:
-            commands.run(restore_command(recipe, db, bench, binaries), seconds=limit, cwd=str(bench))
+            commands.run(restore_command(recipe, db, build_dir, binaries), seconds=limit, cwd=str(build_dir))
         except commands.ProgramError:
             if recipe.saved_snapshot or not _copied_past_bad_sectors(db, copy):
                 raise
-            files.remove_made(bench / "data")
-            commands.run(restore_command(recipe, copy, bench, binaries), seconds=limit, cwd=str(bench))
+            files.remove_made(build_dir / "data")
+            commands.run(restore_command(recipe, copy, build_dir, binaries), seconds=limit, cwd=str(build_dir))
     except commands.ProgramError as err:
         raise not_restored(db, err) from err
     finally:
         files.remove_made(copy)
-    return bench / "data"
+    return build_dir / "data"
 
 
 def _copied_past_bad_sectors(db: str, copy: Path) -> bool:
-    """Copy a db whose bad sectors lie where its tree has nothing: etcdutl reads such pages, too, and gives up. ``False`` where
-    that is not what is wrong with it."""
+    """Copy a db whose bad sectors are all in unused pages. etcdutl reads those pages too, and fails on them.
+
+    Return False if the db has no bad sectors or has other damage.
+    """
     bad = BadBlocks()
     try:
         if verify.verify_db(db).damage:
             return False
-        with open(db, "rb") as source, copy.open("wb") as out:
-            at, size = 0, os.fstat(source.fileno()).st_size
-            while at < size and (block := read_past(source.fileno(), min(_BLOCK, size - at), at, bad)):
-                out.write(block)
-                at += len(block)
+        with open(db, "rb") as source, copy.open("wb") as target:
+            offset, size = 0, os.fstat(source.fileno()).st_size
+            while offset < size and (block := read_past(source.fileno(), min(_BLOCK, size - offset), offset, bad)):
+                target.write(block)
+                offset += len(block)
     except (OSError, EtcdFileError):
         return False
     return bool(bad.starts)
 
 
 def _append_log(recipe: Recipe, data_dir: Path) -> int:
-    """Write the log anew with the entries to replay; returns its last index."""
+    """Rewrite the restored WAL to include the entries to replay, and return its last index."""
     wal_dir = data_dir / "member" / "wal"
-    fresh = own_log(wal_dir)
+    restored_wal = own_log(wal_dir)
     if not recipe.parts:
-        return fresh.last[1]
-    log = extended(fresh, _wanted(recipe.parts))
+        return restored_wal.last[1]
+    wal = extended(restored_wal, _wanted(recipe.parts))
     files.remove_made(wal_dir)
-    writing.write_wal(str(wal_dir), **log)
-    return log["entries"][-1].index
+    writing.write_wal(str(wal_dir), **wal)
+    return wal["entries"][-1].index
 
 
 def own_log(wal_dir: Path) -> waldir.Log:
-    """Read the log that the restore has begun; raises RequorumError."""
+    """Read the WAL that the restore created. Raises RequorumError."""
     try:
         return waldir.read_log(str(wal_dir))
     except EtcdFileError as err:
-        raise RequorumError(f"the workbench's own log cannot be read: {err}") from err
+        raise RequorumError(f"the temporary etcd's WAL cannot be read: {err}") from err
 
 
 class NewLog(TypedDict):
@@ -208,7 +216,7 @@ class NewLog(TypedDict):
 
 
 def extended(fresh: waldir.Log, replayed: Iterable[Entry]) -> NewLog:
-    """Return the workbench's log followed by the entries to replay, all committed."""
+    """Return the temporary etcd's WAL with the entries to replay appended and committed."""
     entries = [fresh.entries[index] for index in sorted(fresh.entries)]
     entries += [_neutral(entry, index) for index, entry in enumerate(replayed, fresh.last[1] + 1)]
     return NewLog(
@@ -221,32 +229,32 @@ def extended(fresh: waldir.Log, replayed: Iterable[Entry]) -> NewLog:
 
 
 def _wanted(parts: tuple[Part, ...]) -> Iterator[Entry]:
-    """The entries of all parts in order, each log read once; raises RequorumError where one cannot be read any more."""
-    read: dict[str, waldir.Log] = {}
+    """Yield the entries of all parts in order, reading each WAL once. Raises RequorumError if an entry is unreadable."""
+    wals: dict[str, waldir.Log] = {}
     for part in parts:
-        if part.wal_dir not in read:
+        if part.wal_dir not in wals:
             first = min(other.first for other in parts if other.wal_dir == part.wal_dir)
             try:
-                read[part.wal_dir] = waldir.read_log(part.wal_dir, from_index=first, keep_after=first - 1)
+                wals[part.wal_dir] = waldir.read_log(part.wal_dir, from_index=first, keep_after=first - 1)
             except EtcdFileError as err:
                 raise RequorumError(str(err)) from err
-        log = read[part.wal_dir]
+        wal = wals[part.wal_dir]
         for index in range(part.first, part.last + 1):
-            if index not in log.entries:
-                raise RequorumError(f"entry {index} of {part.wal_dir} cannot be read any more")
-            yield log.entries[index]
+            if index not in wal.entries:
+                raise RequorumError(f"entry {index} in {part.wal_dir} can no longer be read")
+            yield wal.entries[index]
 
 
 def decode(entries: Iterable[bytes]) -> list[Entry]:
-    """Decode entries that were brought from another host's log; raises RequorumError."""
+    """Decode entries that were fetched from another host's WAL. Raises RequorumError."""
     try:
         return [messages.decode_entry(raw) for raw in entries]
     except WireError as err:
-        raise RequorumError(f"an entry that was brought cannot be read: {err}") from err
+        raise RequorumError(f"a WAL entry from another host cannot be decoded: {err}") from err
 
 
 def bring(folder: Path, entries: tuple[bytes, ...]) -> Part:
-    """Write entries of another host's log, encoded, into a folder made for them."""
+    """Write encoded entries from another host as a new WAL in ``directory``, replacing its contents."""
     files.remove_made(folder)
     decoded = decode(entries)
     writing.write_wal(
@@ -256,7 +264,7 @@ def bring(folder: Path, entries: tuple[bytes, ...]) -> Part:
 
 
 def _neutral(entry: Entry, index: int) -> Entry:
-    """An entry under a new index; one that speaks of members becomes empty."""
+    """Return the entry with a new index. A membership entry is replaced with an empty one."""
     try:
         request = requests.request_of(entry)
     except WireError:
@@ -266,12 +274,12 @@ def _neutral(entry: Entry, index: int) -> Entry:
 
 
 def _sockets() -> tempfile.TemporaryDirectory[str]:
-    """A folder for the sockets: not every filesystem that can hold a db can hold one."""
+    """Create a temporary directory for the sockets, because the db's file system may not support them."""
     return tempfile.TemporaryDirectory(prefix="requorum-")
 
 
 def etcd_command(data_dir: Path, db_bytes: int, binaries: Binaries) -> list[str]:
-    """Return the command of the throwaway etcd, which makes its sockets in the current directory."""
+    """Return the command line of the temporary etcd, which creates its sockets in the current directory."""
     quota = max(LEAST_QUOTA, 2 * db_bytes)
     return [
         *(binaries.etcd, "--name", BENCH, "--data-dir", str(data_dir), "--quota-backend-bytes", str(quota)),
@@ -283,10 +291,10 @@ def etcd_command(data_dir: Path, db_bytes: int, binaries: Binaries) -> list[str]
 
 
 @contextlib.contextmanager
-def _etcd(data_dir: Path, bench: Path, sockets: str, binaries: Binaries) -> Iterator[subprocess.Popen[bytes]]:
-    """A throwaway etcd; killed at the end if it still runs, its log kept on the bench until then."""
+def _etcd(data_dir: Path, build_dir: Path, sockets: str, binaries: Binaries) -> Iterator[subprocess.Popen[bytes]]:
+    """Run the temporary etcd, logging to the build directory, and kill it on exit if it is still running."""
     argv = etcd_command(data_dir, (data_dir / "member" / "snap" / "db").stat().st_size, binaries)
-    with (bench / "etcd.log").open("wb") as log:
+    with (build_dir / "etcd.log").open("wb") as log:
         process = subprocess.Popen(
             commands.tied_command(argv),
             stdin=subprocess.DEVNULL,
@@ -304,57 +312,57 @@ def _etcd(data_dir: Path, bench: Path, sockets: str, binaries: Binaries) -> Iter
         process.wait()
 
 
-def _apply(last: int, data_dir: Path, bench: Path, binaries: Binaries) -> None:
-    """Let etcd apply every entry and close its db.
+def _apply(last: int, data_dir: Path, build_dir: Path, binaries: Binaries) -> None:
+    """Run etcd until it has applied every entry, then stop it cleanly.
 
-    etcd answers a moment before it begins to heed SIGTERM: one that comes in that moment kills it, and what it had applied is not
-    committed in its db. Its log still has all of it, so etcd is started again then.
+    etcd starts responding shortly before it installs its SIGTERM handler. A signal in that window kills it before it
+    commits the applied entries to the db. The WAL still has them, so etcd is then started again.
     """
     for _ in range(STARTS):
-        with _sockets() as sockets, _etcd(data_dir, bench, sockets, binaries) as process:
-            _wait_applied(last, binaries, bench, sockets)
+        with _sockets() as sockets, _etcd(data_dir, build_dir, sockets, binaries) as process:
+            _wait_applied(last, binaries, build_dir, sockets)
             _end(process)
-        if output.SHUTTING_DOWN in (bench / "etcd.log").read_text(errors="replace"):
+        if output.SHUTTING_DOWN in (build_dir / "etcd.log").read_text(errors="replace"):
             return
     raise not_closed()
 
 
 def not_closed() -> RequorumError:
-    """Return the error for an etcd that never came to close its db."""
-    return RequorumError(f"the throwaway etcd was ended {STARTS} times before it could close its db", hint="try again")
+    """Return the error for a temporary etcd that did not shut down cleanly in any attempt."""
+    return RequorumError(f"the temporary etcd exited without closing its db in all {STARTS} attempts", hint="try again")
 
 
-def _wait_applied(last: int, binaries: Binaries, bench: Path, sockets: str) -> None:
+def _wait_applied(last: int, binaries: Binaries, build_dir: Path, sockets: str) -> None:
     """Wait until every entry is applied."""
     deadline = time.monotonic() + START_SECONDS
-    answer: object = ""
+    last_state: object = ""
     while time.monotonic() < deadline:
         if not Path(sockets, CLIENT).exists():  # etcdctl would wait a second before its second try
-            answer = "it does not listen yet"
-            _fail_if_fatal(bench)
+            last_state = "etcd is not listening yet"
+            _fail_if_fatal(build_dir)
             time.sleep(0.01)
             continue
         try:
-            answers = client.ctl_json(
+            response = client.ctl_json(
                 binaries, [f"--endpoints=unix://{CLIENT}"], ["endpoint", "status"], seconds=5, cwd=sockets
             )
-            status = answers[0]["Status"]
+            status = response[0]["Status"]
             if int(status.get("raftAppliedIndex", 0)) >= last and status.get("leader"):
                 return
-            answer = f"entry {status.get('raftAppliedIndex', 0)} of {last} is applied"
+            last_state = f"{status.get('raftAppliedIndex', 0)} of {last} entries are applied"
         except commands.ProgramError as err:
-            answer = err
+            last_state = err
             if output.denial(err.detail) and _serves_reads(binaries, sockets):
                 return
         except (KeyError, IndexError, TypeError, ValueError) as err:
-            answer = f"an answer that cannot be read: {err!r}"
-        _fail_if_fatal(bench)
+            last_state = f"the status response cannot be parsed: {err!r}"
+        _fail_if_fatal(build_dir)
         time.sleep(0.03)
-    raise RequorumError(f"the throwaway etcd did not get ready within {START_SECONDS:.0f} s: {answer}")
+    raise RequorumError(f"the temporary etcd did not become ready within {START_SECONDS:.0f} s: {last_state}")
 
 
 def _serves_reads(binaries: Binaries, sockets: str) -> bool:
-    """Return whether a linearizable read ends. etcd applies every committed entry first, even if it then denies the read."""
+    """Return whether a linearizable read completes. A denial counts, because etcd applies all committed entries first."""
     try:
         client.ctl(binaries, [f"--endpoints=unix://{CLIENT}"], ["get", "health"], seconds=5, cwd=sockets)
     except commands.ProgramError as err:
@@ -362,16 +370,16 @@ def _serves_reads(binaries: Binaries, sockets: str) -> bool:
     return True
 
 
-def _fail_if_fatal(bench: Path) -> None:
-    fail_if_fatal((bench / "etcd.log").read_text(errors="replace"))
+def _fail_if_fatal(build_dir: Path) -> None:
+    fail_if_fatal((build_dir / "etcd.log").read_text(errors="replace"))
 
 
 def fail_if_fatal(log: str) -> None:
-    """Raise RequorumError if the throwaway etcd's log says that it cannot start."""
+    """Raise RequorumError if the temporary etcd's server log contains a panic or a fatal error."""
     if output.is_fatal(log):
         raise RequorumError(
-            f"the throwaway etcd does not start from this source: {_reason(log)}",
-            hint="another source may still do: requorum plan --source ID",
+            f"the temporary etcd failed to start from this source: {_reason(log)}",
+            hint="run `requorum plan --source ID` to try another source",
         )
 
 
@@ -383,51 +391,55 @@ def _reason(log: str) -> str:
 
 
 def _end(process: subprocess.Popen[bytes]) -> None:
-    """Let etcd close its db: what it had applied is committed in it then."""
+    """Stop etcd gracefully, so that it commits the applied entries to its db."""
     process.send_signal(signal.SIGTERM)
     try:
         process.wait(STOP_SECONDS)
     except subprocess.TimeoutExpired:
-        raise RequorumError(f"the throwaway etcd does not end within {STOP_SECONDS:.0f} s") from None
+        raise RequorumError(f"the temporary etcd did not exit within {STOP_SECONDS:.0f} s") from None
 
 
 def _cut(path: Path) -> None:
-    """Leave no more of a db file than its pages: bbolt lets it grow in steps."""
+    """Truncate a db file after its last page, removing the space that bbolt preallocated."""
     with bbolt.Bolt(str(path)) as bolt:
         size = bolt.meta.size
     os.truncate(path, size)
 
 
 def _sealed(path: Path) -> str:
-    """Put the sha256 of a db's pages behind them, as ``etcdctl snapshot save`` does; returns that of the whole file."""
+    """Append the SHA-256 checksum to a db, as ``etcdctl snapshot save`` does, and return the hash of the resulting
+    file.
+    """
     digest = hashlib.sha256()
     with path.open("r+b", buffering=0) as file:
         while block := file.read(_BLOCK):
             digest.update(block)
-        whole = digest.copy()
+        file_digest = digest.copy()
         file.write(digest.digest())
-        whole.update(digest.digest())
+        file_digest.update(digest.digest())
         os.fsync(file.fileno())
-    return whole.hexdigest()
+    return file_digest.hexdigest()
 
 
 @time_limit(1800.0)
 def read(path: Path) -> tuple[str, int]:
-    """Read a snapshot of the workbench in full; its hash, and the items of all its buckets. Raises RequorumError when
-    anything is wrong with it."""
+    """Read a built snapshot in full, and return its hash and the number of keys in all buckets.
+
+    Raises RequorumError if it is unreadable or damaged.
+    """
     try:
         verified = verify.verify_db(str(path), trailer=False)
     except EtcdFileError as err:
-        raise RequorumError(f"the workbench's snapshot cannot be read: {err}") from err
+        raise RequorumError(f"the built snapshot cannot be read: {err}") from err
     if not verified.sound:
-        what = verified.damage[0].detail if verified.damage else f"revisions {verified.gaps[:1]} are missing"
-        raise RequorumError(f"the workbench's snapshot is not sound: {what}")
+        problem = verified.damage[0].detail if verified.damage else f"revisions {verified.gaps[:1]} are missing"
+        raise RequorumError(f"the built snapshot is damaged: {problem}")
     return f"{verified.hash:x}", verified.total_keys
 
 
 @time_limit(1800.0)
 def digests(db: str, key: str, marks: tuple[int, ...]) -> Digests:
-    """What the records of a db come to at some revisions (:mod:`requorum.etcdfiles.mvcc.digests`); raises RequorumError."""
+    """Return the digests of a db's records at the revisions in ``marks``. Raises RequorumError."""
     try:
         return digests_of(db, key, marks)
     except EtcdFileError as err:
@@ -437,32 +449,34 @@ def digests(db: str, key: str, marks: tuple[int, ...]) -> Digests:
 def check_revision(recipe: Recipe, revision: int) -> None:
     """Raise RequorumError unless a built db has the revision that was predicted."""
     if revision != recipe.revision and (recipe.exact or revision > recipe.revision):
-        how = "" if recipe.exact else "at most "
+        qualifier = "" if recipe.exact else "at most "
         raise RequorumError(
-            f"the source came to revision {revision} in a real etcd, but {how}{recipe.revision} was predicted",
-            hint="something about these files is not understood: keep them, and try another source (--source ID)",
+            f"the source reached revision {revision} in the temporary etcd, but {qualifier}{recipe.revision} was "
+            "predicted",
+            hint="requorum cannot explain the difference; keep the source's files, and try another source with "
+            "`--source ID`",
         )
 
 
-def _check(recipe: Recipe, part: Path, target: Path, *, in_full: bool) -> Built:
-    """Compare the db's revision with the prediction; seal it and read it in full, where that is wanted."""
+def _check(recipe: Recipe, partial_file: Path, target: Path, *, in_full: bool) -> Built:
+    """Check the db's revision against the prediction. With ``in_full``, also append the checksum and read the whole db."""
     sha256, digest, total_keys = "", "", 0
     try:
-        _cut(part)
+        _cut(partial_file)
         if in_full:
             with ThreadPoolExecutor(max_workers=1) as pool:
-                sealing = pool.submit(_sealed, part)
-                digest, total_keys = read(part)
+                sealing = pool.submit(_sealed, partial_file)
+                digest, total_keys = read(partial_file)
                 sha256 = sealing.result()
-        revision = dbfile.read_facts(str(part)).revision
+        revision = dbfile.read_facts(str(partial_file)).revision
     except EtcdFileError as err:
-        raise RequorumError(f"the workbench's snapshot cannot be read: {err}") from err
+        raise RequorumError(f"the built snapshot cannot be read: {err}") from err
     check_revision(recipe, revision)
     return Built(
         path=str(target),
         sha256=sha256,
         revision=revision,
         hash=digest,
-        size=part.stat().st_size,
+        size=partial_file.stat().st_size,
         total_keys=total_keys,
     )

@@ -1,11 +1,11 @@
-"""What it takes to build a source."""
+"""Convert a recovery source to the recipe for building its snapshot."""
 
 from requorum.verdict.model import Source
 from requorum.workbench.build import Part, Recipe
 
 
 def recipe_of(source: Source, parts: tuple[Part, ...] = ()) -> Recipe:
-    """What it takes to build a source; ``parts`` are a merged log's entries, where they lie on the workbench's host."""
+    """Return the build recipe for a source. For a merged WAL, ``parts`` locates its entries on the build host."""
     if not parts and source.to_index > source.from_index:
         parts = (Part(wal_dir=source.wal_dir, first=source.from_index + 1, last=source.to_index),)
     return Recipe(

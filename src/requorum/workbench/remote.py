@@ -1,7 +1,7 @@
-"""The workbench for a host without Python: :mod:`requorum.workbench.build`, driven from this machine.
+"""Build a snapshot on a host without Python, by driving the steps of :mod:`requorum.workbench.build` from this machine.
 
-This machine writes the log and checks the result. etcd and etcdutl run on the host: a host's binaries must never run here,
-and this machine needs none of its own. The source stays on the host, so any machine can resume the run.
+This machine writes the WAL and checks the result. etcd and etcdutl run on the host, so this machine needs no etcd
+binaries and never runs a host's. The source stays on the host, so any machine can resume the run.
 """
 
 from collections.abc import Iterable
@@ -23,7 +23,7 @@ from requorum.workbench import build as workbench_build
 from requorum.workbench.build import Built, Recipe
 
 _META_BYTES = 2 * 65536
-"""A db begins with two meta pages, of 64 KiB at most."""
+"""The maximum size of the two meta pages at the start of a db."""
 _LOG_BYTES = 1 << 20
 _TRUNCATE_SECONDS = 60.0
 _APPLY = f"""
@@ -42,19 +42,20 @@ while kill -0 $etcd 2>/dev/null; do
 done
 exit 1
 """
-"""Start etcd, wait until it has applied its log, and stop it. The script needs no connection to come to its end.
+"""A script that starts etcd, waits until the WAL is applied, and stops etcd. It finishes even if the connection drops.
 
 A linearizable read returns once every committed entry is applied. etcd checks credentials only after that wait
-(``Range`` in etcdserver/v3_server.go), so a refusal proves the same.
+(``Range`` in etcdserver/v3_server.go), so a denial also shows that the WAL is applied.
 """
 
 
 def build(
     mirror: Mirror, recipe: Recipe, entries: Iterable[Entry], target: Path, folder: Path, binaries: Binaries
 ) -> Built:
-    """Build ``target`` on the mirror's host from the recipe's db and ``entries``, in the directory ``folder``.
+    """Build the snapshot ``target`` on the mirror's host from the recipe's db and ``entries``, working in
+    ``build_dir``.
 
-    As with :func:`bench.build` without ``in_full``, the caller reads the result in full. Raises RequorumError or OSError.
+    The caller must verify the result by reading it in full. Raises RequorumError or OSError.
     """
     host = mirror.host
     db = folder / "data/member/snap/db"
@@ -71,7 +72,7 @@ def build(
         revision = dbfile.read_facts(str(mirror.copy_file(target))).revision
         workbench_build.check_revision(recipe, revision)
     except EtcdFileError as err:
-        raise RequorumError(f"the workbench's files cannot be read: {err}") from err
+        raise RequorumError(f"the temporary etcd's files cannot be read: {err}") from err
     except commands.ProgramError as err:
         raise RequorumError(f"{host.name}: {err}", hint=f"the command was: {err.command}") from err
     finally:
@@ -79,35 +80,38 @@ def build(
     return Built(path=str(target), sha256="", revision=revision, hash="", size=size, total_keys=0)
 
 
-def _restore(host: Connection, recipe: Recipe, folder: Path, binaries: Binaries) -> None:
-    db = recipe.db or str(folder / "empty.db")
+def _restore(host: Connection, recipe: Recipe, build_dir: Path, binaries: Binaries) -> None:
+    db = recipe.db or str(build_dir / "empty.db")
     if not recipe.db:
         host.call(files.write_durably, Path(db), emptydb.content())
     limit = seconds_for(host.call(files.size_of, db))
     try:
         host.call(
-            commands.run, workbench_build.restore_command(recipe, db, folder, binaries), seconds=limit, cwd=str(folder)
+            commands.run,
+            workbench_build.restore_command(recipe, db, build_dir, binaries),
+            seconds=limit,
+            cwd=str(build_dir),
         )
     except commands.ProgramError as err:
         raise workbench_build.not_restored(db, err) from err
 
 
 def _append_log(mirror: Mirror, entries: list[Entry], wal_dir: Path) -> None:
-    """Replace the host's new log by one that also has the entries to replay. They go there straight from memory."""
+    """Rewrite the restored WAL on the host to include the entries to replay, streaming them from memory."""
     if not entries:
         return
     mirror.copy_directory(str(wal_dir))
-    log = workbench_build.extended(workbench_build.own_log(mirror.path(wal_dir)), entries)
+    wal = workbench_build.extended(workbench_build.own_log(mirror.path(wal_dir)), entries)
     mirror.host.call(files.remove_made, wal_dir)
     mirror.host.call(files.make_dir, wal_dir)
     with mirror.host.append_to(str(wal_dir / writing.FIRST_SEGMENT)) as stream:
-        writing.write_segment(stream, **log)
+        writing.write_segment(stream, **wal)
 
 
-def _apply(host: Connection, db: Path, folder: Path, binaries: Binaries) -> None:
-    """Let etcd apply every entry and close its db; see :func:`bench._apply` for why it may take several starts."""
-    etcd = workbench_build.etcd_command(folder / "data", host.call(files.size_of, str(db)), binaries)
-    argv = ["sh", "-c", _APPLY, "sh", str(folder / "etcd.log"), binaries.etcdctl, *etcd]
+def _apply(host: Connection, db: Path, build_dir: Path, binaries: Binaries) -> None:
+    """Run etcd until it has applied every entry. Retry if SIGTERM killed it before it could close its db."""
+    etcd = workbench_build.etcd_command(build_dir / "data", host.call(files.size_of, str(db)), binaries)
+    argv = ["sh", "-c", _APPLY, "sh", str(build_dir / "etcd.log"), binaries.etcdctl, *etcd]
     for _ in range(workbench_build.STARTS):
         try:
             host.call(
@@ -117,24 +121,24 @@ def _apply(host: Connection, db: Path, folder: Path, binaries: Binaries) -> None
                 env={"ETCDCTL_API": "3"},
             )
         except commands.ProgramError as err:
-            log = _log(host, folder)
+            log = _log(host, build_dir)
             workbench_build.fail_if_fatal(log)
             raise RequorumError(
-                f"the throwaway etcd on {host.name} {err.what}: {commands.last_line(log or err.detail)}"
+                f"the temporary etcd on {host.name} {err.what}: {commands.last_line(log or err.detail)}"
             ) from err
-        if output.SHUTTING_DOWN in _log(host, folder):
+        if output.SHUTTING_DOWN in _log(host, build_dir):
             return
     raise workbench_build.not_closed()
 
 
-def _log(host: Connection, folder: Path) -> str:
-    if not host.call(files.there, folder / "etcd.log"):
+def _log(host: Connection, build_dir: Path) -> str:
+    if not host.call(files.there, build_dir / "etcd.log"):
         return ""
-    return host.call(files.read_end, folder / "etcd.log", _LOG_BYTES).decode(errors="replace")
+    return host.call(files.read_end, build_dir / "etcd.log", _LOG_BYTES).decode(errors="replace")
 
 
 def _cut(mirror: Mirror, db: Path) -> int:
-    """Cut a db file to its pages, and return its size in bytes."""
+    """Truncate a db file after its last page, and return its new size in bytes."""
     with mirror.unnamed_file() as (file, path):
         file.write(mirror.host.call(files.read_begin, db, _META_BYTES))
         file.truncate(mirror.host.call(files.size_of, str(db)))
