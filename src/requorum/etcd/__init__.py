@@ -1,1 +1,1 @@
-"""etcd's own programs: where they are, what each version can and cannot do, and how they are asked."""
+"""Find and run the etcd binaries, and describe the features and known bugs of each version."""

@@ -1,4 +1,4 @@
-"""etcd's own programs on a host."""
+"""Find the etcd binaries on a host."""
 
 from __future__ import annotations
 
@@ -22,7 +22,10 @@ _ENGINE = re.compile(rb"(?<![\w-])(?:docker|podman|nerdctl|ctr|crictl|rkt|runc)(
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Binaries:
-    """The programs of one etcd version. ``etcdutl`` is etcdctl where an image of 3.5 has no other: it restores as well."""
+    """The paths of the binaries of one etcd version.
+
+    If a 3.5 image has no etcdutl, ``etcdutl`` is the path of etcdctl, which can also restore snapshots.
+    """
 
     etcd: str
     etcdctl: str
@@ -31,39 +34,43 @@ class Binaries:
 
     @property
     def folder(self) -> str:
-        """Where etcd lies."""
+        """The directory that contains the etcd binary."""
         return os.path.dirname(self.etcd)
 
     @property
     def minor(self) -> str:
-        """``3.5`` of ``3.5.30``."""
+        """The minor version, such as ``3.5`` for ``3.5.30``."""
         return versions.minor_of(self.version)
 
     @property
     def can_bump(self) -> bool:
-        """Whether its restore can raise the revision."""
+        """Whether ``snapshot restore`` supports ``--bump-revision`` in this version."""
         return versions.can_bump(self.version)
 
     @property
     def in_container(self) -> bool:
-        """Whether they can be run only as long as a container lives."""
+        """Whether the binaries are inside a running container, and so are available only until it stops."""
         return self.etcd.startswith("/proc/")
 
 
 @timeouts.composite
 def find(folders: Sequence[Path | str], *, of_image: bool = False) -> Binaries:
-    """The programs in the first folder that has ``etcd``; raises RequorumError when one is missing or does not run. In an
-    image of 3.5 etcdutl may be missing: etcdctl stands for it. A script of that name that starts a container is none: asked
-    for its version, it would start a member."""
-    folders = [Path(folder).absolute() for folder in folders or commands.PATH.split(":")]
-    for folder in folders:
-        etcd = commands.which("etcd", [folder])
+    """Return the binaries from the first directory that contains ``etcd``.
+
+    Raises RequorumError if a binary is missing or does not run. With ``of_image``, etcdctl replaces a missing etcdutl
+    before version 3.6. A wrapper script that starts a container is skipped, because asking for its version would start
+    a member.
+    """
+    folders = [Path(directory).absolute() for directory in folders or commands.PATH.split(":")]
+    for directory in folders:
+        etcd = commands.which("etcd", [directory])
         if etcd is not None and not _starts_container(etcd):
             break
     else:
         raise RequorumError(
-            "etcd is not found in " + ", ".join(str(path) for path in folders),
-            hint="name the folder that holds etcd, etcdctl and etcdutl with --etcd-dir DIR (tools: in the inventory)",
+            "etcd was not found in " + ", ".join(str(path) for path in folders),
+            hint="specify the directory that contains etcd, etcdctl and etcdutl with `--etcd-dir DIR`, or with "
+            "`tools:` in the inventory",
         )
     paths = {name: commands.which(name, [etcd.parent, *folders]) for name in ("etcdctl", "etcdutl")}
     if (
@@ -74,21 +81,22 @@ def find(folders: Sequence[Path | str], *, of_image: bool = False) -> Binaries:
         paths["etcdutl"] = paths["etcdctl"]
     for name, path in paths.items():
         if path is None:
-            raise RequorumError(f"{name} is not found beside {etcd}", hint=f"put {name} of the same version there")
+            raise RequorumError(
+                f"{name} was not found next to {etcd}", hint=f"install the same version of {name} in {etcd.parent}"
+            )
     etcdctl, etcdutl = paths["etcdctl"], paths["etcdutl"]
     assert etcdctl is not None
     assert etcdutl is not None
     version = version_of([etcd, "--version"])
-    for program in (etcdutl, etcdctl):
-        other = version_of([program, "version"])
-        minors = versions.numbers(version)[:2], versions.numbers(other)[:2]
-        restores = program is etcdutl and minors == (
-            (3, 4),
-            (3, 5),
-        )  # 3.4 has no etcdutl, and its etcdctl restores wrongly
-        if minors[0] != minors[1] and not restores:
+    for binary in (etcdutl, etcdctl):
+        binary_version = version_of([binary, "version"])
+        minors = versions.numbers(version)[:2], versions.numbers(binary_version)[:2]
+        # 3.4 has no etcdutl and its etcdctl restores incorrectly, so it needs the etcdutl of 3.5.
+        mismatch_allowed = binary is etcdutl and minors == ((3, 4), (3, 5))
+        if minors[0] != minors[1] and not mismatch_allowed:
             raise RequorumError(
-                f"{program} is version {other}, but {etcd} is {version}", hint="use programs of one minor version"
+                f"{binary} is version {binary_version}, but {etcd} is {version}",
+                hint="use binaries of the same minor version",
             )
     return Binaries(etcd=str(etcd), etcdctl=str(etcdctl), etcdutl=str(etcdutl), version=version)
 
@@ -103,12 +111,12 @@ def _starts_container(path: Path) -> bool:
 
 
 _VERSIONS: dict[Any, str] = {}
-"""What programs said of themselves, by their path and the state of their file: a Go program takes long to start."""
+"""The cached version of each binary, keyed by command and file stamp, because the binaries are slow to start."""
 
 
 @timeouts.composite
 def version_of(argv: Sequence[str | Path]) -> str:
-    """The version that a program prints first; one that has not changed since is not asked again."""
+    """Return the first version number that a command prints. The result is cached until the binary changes."""
     stamp = commands.stamp_of(argv[0])
     key = (tuple(str(word) for word in argv), stamp)
     if stamp is None or key not in _VERSIONS:
@@ -120,8 +128,10 @@ def _asked(argv: Sequence[str | Path]) -> str:
     try:
         output = commands.run(argv, seconds=TOOL_SECONDS).out
     except commands.ProgramError as err:
-        raise RequorumError(str(err), hint="is this the right program for this machine?") from err
+        raise RequorumError(
+            str(err), hint="check that the binary was built for the host's operating system and architecture"
+        ) from err
     match = _VERSION.search(output)
     if match is None:
-        raise RequorumError(f"{argv[0]} does not print a version: {commands.last_line(output)!r}")
+        raise RequorumError(f"{argv[0]} did not print a version: {commands.last_line(output)!r}")
     return match.group(0)

@@ -13,9 +13,9 @@ from requorum.hosts.system import commands
 
 DIAL_SECONDS = 3.0
 LOGIN_SECONDS = 10.0
-"""etcdctl logs in within its dial timeout. That takes a bcrypt comparison and a raft round trip."""
+"""The dial timeout for a password login, which must cover a bcrypt comparison and a raft round trip."""
 _PEM_PATH = "/proc/self/fd/3"
-# etcdctl opens the key several times, so a pipe does not work. The file loses its name before the key is written to it.
+# etcdctl opens the key several times, so a pipe does not work. The file is unlinked before the key is written to it.
 _WITH_PEM = (
     'f=$(mktemp -p /dev/shm 2>/dev/null || mktemp) && exec 3>"$f" && rm -f -- "$f" && printf %s "$REQUORUM_PEM" >&3 '
     '&& unset REQUORUM_PEM && exec "$@"'
@@ -23,7 +23,7 @@ _WITH_PEM = (
 
 
 def client_flags(endpoint: str, ca: str, cert: str, key: str) -> list[str]:
-    """etcdctl's flags for one endpoint."""
+    """Return the etcdctl flags for an endpoint and its TLS files."""
     flags = [f"--endpoints={endpoint}"]
     for name, value in (("cacert", ca), ("cert", cert), ("key", key)):
         if value:
@@ -67,9 +67,9 @@ def ctl_json(
     cwd: str | None = None,
     login: Credentials | None = None,
 ) -> Any:
-    """Run etcdctl with JSON output; raises ProgramError, also for output that is not JSON."""
-    printed = ctl(binaries, flags, ["-w=json", *words], seconds=seconds, cwd=cwd, login=login)
+    """Run etcdctl and return its parsed JSON output. Raises ProgramError if it fails or prints invalid JSON."""
+    output = ctl(binaries, flags, ["-w=json", *words], seconds=seconds, cwd=cwd, login=login)
     try:
-        return json.loads(printed)
+        return json.loads(output)
     except ValueError as err:
-        raise commands.ProgramError([binaries.etcdctl, *flags, *words], "did not print JSON", printed) from err
+        raise commands.ProgramError([binaries.etcdctl, *flags, *words], "did not print JSON", output) from err

@@ -1,4 +1,4 @@
-"""What a member measures of itself, which it tells without a password where its status needs one. Pure."""
+"""Parse a member's ``/metrics`` page, which needs no password even if ``endpoint status`` does."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ _ACTIVE_PEER = re.compile(r"^etcd_network_active_peers\{.*\} [1-9]", re.MULTILIN
 
 @dataclass(frozen=True)
 class Measured:
-    """A member's own figures: revision, and the last entries that it knows to be committed, and has applied."""
+    """A member's state according to its metrics. ``committed`` and ``applied`` are raft indexes."""
 
     member_id: int
     version: str
@@ -25,20 +25,20 @@ class Measured:
 
 
 def read(page: str) -> Measured | None:
-    """The figures in the text of ``/metrics``; None where one of them is not there."""
-    told = {match["name"]: match for match in _METRIC.finditer(page)}
+    """Parse the text of ``/metrics``. Return None if a required metric is missing or invalid."""
+    matches = {match["name"]: match for match in _METRIC.finditer(page)}
     try:
-        figures = {name: int(float(match["value"])) for name, match in told.items()}
+        values = {name: int(float(match["value"])) for name, match in matches.items()}
         return Measured(
-            member_id=int(told["server_id"]["label"], 16),
-            version=told["server_version"]["label"],
-            has_leader=bool(figures["server_has_leader"]),
-            is_leader=bool(figures["server_is_leader"]),
+            member_id=int(matches["server_id"]["label"], 16),
+            version=matches["server_version"]["label"],
+            has_leader=bool(values["server_has_leader"]),
+            is_leader=bool(values["server_is_leader"]),
             has_peers=bool(_ACTIVE_PEER.search(page)),
-            learner=bool(figures.get("server_is_learner", 0)),
-            revision=figures["debugging_mvcc_current_revision"],
-            committed=figures["server_proposals_committed_total"],
-            applied=figures["server_proposals_applied_total"],
+            learner=bool(values.get("server_is_learner", 0)),
+            revision=values["debugging_mvcc_current_revision"],
+            committed=values["server_proposals_committed_total"],
+            applied=values["server_proposals_applied_total"],
         )
     except (KeyError, ValueError, TypeError, OverflowError):
         return None

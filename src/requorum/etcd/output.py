@@ -1,4 +1,4 @@
-"""Strings that etcd and etcdctl print, which have no code to match instead.
+"""Messages from etcd and etcdctl that must be matched as text, because they have no error code.
 
 Runs on the hosts too: Python 3.8, standard library only.
 """
@@ -6,18 +6,21 @@ Runs on the hosts too: Python 3.8, standard library only.
 NO_USER = "user name is empty"
 """The error for a request without credentials while authentication is enabled."""
 _DENIALS = {
-    NO_USER: "etcd sees no user name (a certificate needs a common name, and etcd needs client-cert-auth)",
+    NO_USER: (
+        "etcd received no user name (certificate login needs a common name in the certificate and "
+        "`client-cert-auth` in etcd)"
+    ),
     "etcdserver: permission denied": "the user lacks the root role",
     "auth: permission denied": "the user lacks the root role",
-    "user name not found": "there is no such user",
-    "auth: user not found": "there is no such user",
+    "user name not found": "the user does not exist",
+    "auth: user not found": "the user does not exist",
     "invalid user ID or password": "the user name or the password is wrong",
     "password was given for no password user": "the user has no password",
 }
 COMPACTED = "has been compacted"
 """The error for a revision at or below the compaction point."""
 UNHEALTHY_CLUSTER = "unhealthy cluster"
-"""The error for a membership change until all members have been connected for a few seconds."""
+"""The error for a membership change that is requested before all members have been connected for a few seconds."""
 LEARNER_BEHIND = "in sync with leader"
 """The error for promoting a learner that has not caught up."""
 NOT_A_LEARNER = "not a learner"
@@ -25,17 +28,17 @@ NOT_A_LEARNER = "not a learner"
 NOT_FOR_LEARNER = "not supported for learner"
 """The error for a request that only a voter serves."""
 NO_LEASES = "found 0 "
-"""How the output of ``etcdctl lease list`` begins when there is no lease."""
+"""The start of the output of ``etcdctl lease list`` if there are no leases."""
 SHUTTING_DOWN = "shutting down"
-"""Logged when etcd has received a signal to stop."""
+"""The message that etcd logs when it receives a signal to stop."""
 LATE_HEARTBEAT = "heartbeat on time"
-"""Logged when the leader has sent a heartbeat late."""
+"""Part of the message that a leader logs when it sends a heartbeat late."""
 RAFT_STARTED = "newRaft "
-"""How the log message begins that gives raft's state at startup."""
+"""The prefix of the log message that reports raft's state at startup."""
 
 
 def denial(error: str) -> str:
-    """Return why authentication has denied a request, given etcdctl's error output. Empty for any other failure."""
+    """Return the reason for an authentication failure in etcdctl's error output, or an empty string for other errors."""
     return next((reason for mark, reason in _DENIALS.items() if mark in error), "")
 
 

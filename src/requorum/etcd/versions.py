@@ -1,8 +1,8 @@
-"""etcd's versions in one table: what each can do, and which are known to damage data.
+"""The features of each etcd version, and its known bugs that can damage data.
 
-Sources: etcd#13766 with its post-mortem #13967, #14370, #14730, #17780, and etcd's announcements of the versions in which a
-fault was mended (kubernetes/kubernetes#114064 quotes the one of November 2022). The ranges of #18799, #19563, #21432 and #22472
-come from etcd's changelogs and the sources of the releases on either side of each fix.
+Sources: etcd#13766 with its post-mortem #13967, #14370, #14730, #17780, and etcd's announcements of the fixed versions
+(kubernetes/kubernetes#114064 quotes the one from November 2022). The ranges for #18799, #19563, #21432 and #22472 come
+from etcd's changelogs and from the source code of the releases before and after each fix.
 """
 
 from __future__ import annotations
@@ -14,17 +14,17 @@ from typing import Tuple
 Version = Tuple[int, ...]
 
 NO_RESTORE_IN_CTL = (3, 6)
-"""From this version on etcdctl has no ``snapshot restore`` any more."""
+"""The first version whose etcdctl no longer has ``snapshot restore``."""
 
 _BUMP_SINCE: dict[Version, Version] = {(3, 4): (3, 4, 27), (3, 5): (3, 5, 10), (3, 6): (3, 6, 0)}
-"""By minor version, the first one whose restore knows ``--bump-revision``; later minor versions do."""
+"""The first release of each minor version that supports ``--bump-revision``. All later minor versions support it."""
 
 
 @dataclass(frozen=True)
 class Fault:
-    """What may happen, and the first and the last version of each minor line in which it does.
+    """A known etcd bug, with the first and last affected release of each minor version.
 
-    A fault is not ``serious`` if it costs one member at most, or needs a request that Kubernetes does not send.
+    A bug is not ``serious`` if it affects at most one member, or needs a request that Kubernetes does not send.
     """
 
     what: str
@@ -34,37 +34,37 @@ class Fault:
 
 
 _UNFIXED = 9999
-"""The last affected patch number of a minor line that has no fix."""
+"""The placeholder for the last affected patch number if a minor version has no fix."""
 _EARLY_INDEX = ((3, 5, 0), (3, 5, 2))
 FAULTS: tuple[Fault, ...] = (
     Fault(
-        "after a crash its members may hold different data (etcd#13766)",
+        "members may have different data after a crash (etcd#13766)",
         (_EARLY_INDEX,),
     ),
     Fault(
-        "a cluster of one may acknowledge what it has not written (etcd#14370)",
+        "a single-member cluster may acknowledge a write before it is on disk (etcd#14370)",
         (((3, 4, 0), (3, 4, 20)), ((3, 5, 0), (3, 5, 4))),
     ),
     Fault(
-        "a crash during a defragmentation may leave its members with different data (etcd#14730)",
+        "a crash during defragmentation may leave members with different data (etcd#14730)",
         (((3, 5, 0), (3, 5, 5)),),
         of_defragmentation=True,
     ),
     Fault(
-        "with users and roles, a member that is added may come to differ from the others",
+        "with authentication enabled, a newly added member may diverge from the others",
         (((3, 4, 20), (3, 4, 21)), ((3, 5, 5), (3, 5, 5))),
     ),
     Fault(
-        "a crash during a compaction may set the revision back (etcd#17780)",
+        "a crash during compaction may decrease the revision (etcd#17780)",
         (((3, 4, 0), (3, 4, 31)), ((3, 5, 0), (3, 5, 13))),
     ),
     Fault(
-        "a defragmentation while a snapshot arrives may corrupt the db",
+        "defragmenting a member while it receives a snapshot may corrupt the db",
         (((3, 4, 0), (3, 4, 37)), ((3, 5, 0), (3, 5, 22)), ((3, 6, 0), (3, 6, 4))),
         of_defragmentation=True,
     ),
     Fault(
-        "a write transaction that fails may be applied in part (etcd#18799)",
+        "a failed write transaction may be partially applied (etcd#18799)",
         (((3, 5, 5), (3, 5, 16)),),
     ),
     Fault(
@@ -72,7 +72,7 @@ FAULTS: tuple[Fault, ...] = (
         (((3, 5, 1), (3, 5, 23)),),
     ),
     Fault(
-        "a power cut may lose a snapshot that a member has just received, and keep it from starting (etcd#22472)",
+        "after a power cut, a member may lose a snapshot that it has just received and fail to start (etcd#22472)",
         (((3, 4, 0), (3, 4, _UNFIXED)), ((3, 5, 0), (3, 5, 34)), ((3, 6, 0), (3, 6, 14)), ((3, 7, 0), (3, 7, 1))),
         serious=False,
     ),
@@ -82,11 +82,11 @@ FAULTS: tuple[Fault, ...] = (
         serious=False,
     ),
 )
-"""The worst first."""
+"""The known etcd bugs, most severe first."""
 
 
 def numbers(version: str) -> Version:
-    """A version, to compare; what is none comes before every version."""
+    """Parse a version into a tuple for comparison. An invalid version gives an empty tuple, which sorts first."""
     try:
         return tuple(int(part) for part in version.split("."))
     except ValueError:
@@ -94,14 +94,14 @@ def numbers(version: str) -> Version:
 
 
 def minor_of(version: str) -> str:
-    """``3.5`` of ``3.5.30``."""
+    """Return the minor version, such as ``3.5`` for ``3.5.30``."""
     return ".".join(version.split(".")[:2])
 
 
 def can_bump(version: str) -> bool:
-    """Whether a version's restore knows --bump-revision (3.4.27, 3.5.10, 3.6.0)."""
-    known = numbers(version)
-    return known >= _BUMP_SINCE.get(known[:2], max(_BUMP_SINCE.values()))
+    """Return whether a version's ``snapshot restore`` supports ``--bump-revision`` (since 3.4.27, 3.5.10 and 3.6.0)."""
+    parsed = numbers(version)
+    return parsed >= _BUMP_SINCE.get(parsed[:2], max(_BUMP_SINCE.values()))
 
 
 def may_save_index_early(version: str) -> bool:
@@ -110,33 +110,33 @@ def may_save_index_early(version: str) -> bool:
 
 
 def known_faults(version: str) -> tuple[str, ...]:
-    """What is known to be wrong with a version, the worst first; empty for one that is not understood."""
-    return tuple(fault.what for fault in _faults_of(version))
+    """Return descriptions of a version's known bugs, most severe first. An invalid version has none."""
+    return tuple(bug.what for bug in _faults_of(version))
 
 
 def _faults_of(version: str) -> list[Fault]:
-    known = numbers(version)
-    return [fault for fault in FAULTS if any(first <= known <= last for first, last in fault.versions)]
+    parsed = numbers(version)
+    return [bug for bug in FAULTS if any(first <= parsed <= last for first, last in bug.versions)]
 
 
 def defragmentation_faults(version: str) -> tuple[str, ...]:
-    """Return those of :func:`known_faults` that a defragmentation can trigger."""
-    return tuple(fault.what for fault in _faults_of(version) if fault.of_defragmentation)
+    """Return the known bugs of a version that defragmentation can trigger."""
+    return tuple(bug.what for bug in _faults_of(version) if bug.of_defragmentation)
 
 
 def serious_faults(version: str) -> tuple[str, ...]:
-    """Return those of :func:`known_faults` that call for an upgrade."""
-    return tuple(fault.what for fault in _faults_of(version) if fault.serious)
+    """Return the known bugs of a version that are serious enough to call for an upgrade."""
+    return tuple(bug.what for bug in _faults_of(version) if bug.serious)
 
 
 def lesser_faults(version: str) -> list[tuple[str, str]]:
-    """Return the rest of :func:`known_faults`, each with the next version that fixes it."""
-    faults = [fault for fault in _faults_of(version) if not fault.serious]
-    return [(fault.what, ".".join(map(str, _next_without(fault, numbers(version))))) for fault in faults]
+    """Return the less serious known bugs of a version, each with the first release that fixes it."""
+    bugs = [bug for bug in _faults_of(version) if not bug.serious]
+    return [(bug.what, ".".join(map(str, _next_without(bug, numbers(version))))) for bug in bugs]
 
 
-def _next_without(fault: Fault, version: Version) -> Version:
-    for first, last in fault.versions:
+def _next_without(bug: Fault, version: Version) -> Version:
+    for first, last in bug.versions:
         if first <= version <= last:
             major, minor, patch = last
             version = (major, minor + 1, 0) if patch == _UNFIXED else (major, minor, patch + 1)
@@ -144,14 +144,18 @@ def _next_without(fault: Fault, version: Version) -> Version:
 
 
 def mended_in(version: str) -> str:
-    """Return the first version of the same minor line with every fix that the line got; empty if ``version`` has them all."""
-    known = numbers(version)
-    lasts = [last for fault in FAULTS for first, last in fault.versions if first[:2] == known[:2] and known <= last]
-    patches = [last[2] + 1 for last in lasts if last[2] != _UNFIXED]
+    """Return the first release of the same minor version with all available fixes, or an empty string if none is
+    missing.
+    """
+    parsed = numbers(version)
+    last_affected = [
+        last for bug in FAULTS for first, last in bug.versions if first[:2] == parsed[:2] and parsed <= last
+    ]
+    patches = [last[2] + 1 for last in last_affected if last[2] != _UNFIXED]
     return f"{minor_of(version)}.{max(patches)}" if patches else ""
 
 
 def of_image(name: str) -> str:
-    """The version that the tag of an image tells; empty where it tells none."""
+    """Return the version in an image's tag, or an empty string if the tag has none."""
     match = re.search(r"\d+\.\d+\.\d+", name.partition("@")[0].rpartition(":")[2])
     return match.group(0) if match else ""
