@@ -1,1 +1,1 @@
-"""What etcd's keys mean to Kubernetes. Pure: keys and values in, notes out."""
+"""Access Kubernetes through kubectl, and interpret the data that it stores in etcd."""

@@ -1,8 +1,8 @@
-"""What in Kubernetes' own data can hinder its return after a recovery, and the command that helps.
+"""Detect stored objects that can keep Kubernetes from working after a recovery, and suggest commands to fix them.
 
-An admission webhook that must not fail, and that a pod of the cluster serves, keeps that very pod from being made again
-(OCPBUGS-6729). The record of an API server that no lease ends stays among the endpoints of the service ``kubernetes`` for
-good (kubernetes#86812). Both are pointed out, nothing is changed.
+A fail-closed admission webhook that runs in the cluster can block the re-creation of its own pod (OCPBUGS-6729). An API
+server record without a lease stays in the endpoints of the ``kubernetes`` service forever (kubernetes#86812). Both are
+only reported.
 """
 
 from collections.abc import Sequence
@@ -19,49 +19,50 @@ _MAGIC = b"k8s\x00"
 
 
 def master_note(key: str, flags: Sequence[str]) -> str:
-    """What to do about the record of an API server that has no lease; ``flags`` are etcdctl's."""
+    """Return advice for an API server record that has no lease. ``flags`` are the etcdctl connection flags."""
     return (
-        f"the record of API server {key.rpartition('/')[2]} has no lease that would ever end it; if none runs "
-        f"there: etcdctl {shellwords.join(flags)} del {quote(key)}"
+        f"the endpoint record of API server {key.rpartition('/')[2]} has no lease and will never expire; if no "
+        f"API server runs at that address, run `etcdctl {shellwords.join(flags)} del {quote(key)}`"
     )
 
 
 def webhook_notes(key: str, value: bytes) -> tuple[str, ...]:
-    """The webhooks of one configuration that must not fail, by its key and its value as Kubernetes stores it."""
-    words = key.removeprefix(REGISTRY).split("/")
-    if not key.startswith(REGISTRY) or len(words) != 2 or words[0] not in WEBHOOKS:
+    """Return advice if an etcd key and value describe a fail-closed webhook that is served from inside the cluster."""
+    segments = key.removeprefix(REGISTRY).split("/")
+    if not key.startswith(REGISTRY) or len(segments) != 2 or segments[0] not in WEBHOOKS:
         return ()
-    kind, name = words[0].removesuffix("s"), words[1]
+    kind, name = segments[0].removesuffix("s"), segments[1]
     try:
-        served = sorted({service for fatal, service in _webhooks(value) if fatal and service})
+        services = sorted({service for fails_closed, service in _webhooks(value) if fails_closed and service})
     except (protowire.WireError, UnicodeDecodeError):
         return ()
-    if not served:
+    if not services:
         return ()
     note = (
-        f"{kind} {name} refuses requests while {', '.join(served)} does not run, also those that would start it again; if "
-        f"pods do not come back: kubectl get {quote(kind)} {quote(name)} -o yaml > {quote(name)}.yaml "
-        f"&& kubectl delete {quote(kind)} {quote(name)}"
+        f"{kind} {name} rejects requests while {', '.join(services)} is down, including those needed to restart "
+        "that service; if pods do not come back, run "
+        f"`kubectl get {quote(kind)} {quote(name)} -o yaml > {quote(name)}.yaml && kubectl delete {quote(kind)} {quote(name)}`"
     )
     return (note,)
 
 
 def _webhooks(value: bytes) -> list[tuple[bool, str]]:
-    """Of each webhook whether it must not fail, and the service that answers (``namespace/name``), empty for a URL.
+    """Return whether each webhook fails closed, and its service as ``namespace/name`` (empty if it uses a URL).
 
-    The value is ``k8s\\0`` and a runtime.Unknown whose field 2 is the object; its field 2 are the webhooks, of which 2 is
-    the clientConfig (1: the service) and 4 the failurePolicy. The default is Fail.
+    The value is a magic prefix followed by a protobuf runtime.Unknown, whose field 2 is the object. The object's field
+    2 lists the webhooks. In a webhook, field 2 is clientConfig (with the service in field 1), and field 4 is
+    failurePolicy, which defaults to Fail.
     """
     if not value.startswith(_MAGIC):
         return []
     webhooks = []
     for raw in _all(value[len(_MAGIC) :], 2):
         for webhook in _all(raw, 2):
-            policy = b"".join(bytes(one) for one in _all(webhook, 4)).decode()
+            policy = b"".join(bytes(field) for field in _all(webhook, 4)).decode()
             service = ""
             for config in _all(webhook, 2):
-                for one in _all(config, 1):
-                    names = [b"".join(bytes(part) for part in _all(one, number)).decode() for number in (1, 2)]
+                for field in _all(config, 1):
+                    names = [b"".join(bytes(part) for part in _all(field, number)).decode() for number in (1, 2)]
                     service = "/".join(names)
             webhooks.append((policy in ("", "Fail"), service))
     return webhooks

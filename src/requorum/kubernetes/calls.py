@@ -25,11 +25,11 @@ def kubectl_get(argv: Sequence[str], *, fields: Mapping[str, Any], env: Mapping[
 
 
 def select(value: Any, fields: Mapping[str, Any]) -> Any:
-    """Keep the keys in ``fields``, which maps each key to the fields to keep below it. Null counts as absent."""
+    """Filter a JSON value to the keys in ``fields``, which maps each key to its nested fields. Null values are dropped."""
     if isinstance(value, list):
         return [select(item, fields) for item in value]
     if isinstance(value, dict):
-        return {key: select(value[key], below) for key, below in fields.items() if value.get(key) is not None}
+        return {key: select(value[key], nested) for key, nested in fields.items() if value.get(key) is not None}
     return value
 
 

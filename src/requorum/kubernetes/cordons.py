@@ -13,10 +13,16 @@ from requorum.kubernetes.kubectl import Kubectl
 from requorum.kubernetes.objects import MANAGER, Object
 
 PROCESSES = 8
-"""On a host without Python each takes an ssh session, of which sshd allows ten per connection by default."""
+"""The number of parallel kubectl processes.
+
+On a host without Python, each needs an ssh session, and sshd allows ten per connection by default.
+"""
 MIN_BATCH = 20
 MAX_BATCH = 250
-"""A batch travels as one argument. With the longest node names that is 80 kB, and Linux allows 128 KiB."""
+"""The maximum number of nodes per kubectl call.
+
+A batch is passed as one argument. With the longest node names that is 80 kB, and Linux allows 128 KiB.
+"""
 ATTEMPTS = 3
 _OWNER = {
     "manager": MANAGER,
@@ -28,10 +34,10 @@ _OWNER = {
 
 
 def change(kubectl: Kubectl, targets: Sequence[Object], *, cordon: bool, go_on: Callable[[], object] = str) -> None:
-    """Cordon or uncordon nodes, the control plane last; raises RequorumError.
+    """Cordon or uncordon nodes, with control-plane nodes last. Raises RequorumError.
 
-    Rejected patches are retried, and nodes that were deleted meanwhile are skipped. ``go_on`` is called before each
-    batch, and raises to stop the work.
+    Rejected patches are retried, and nodes that were deleted in the meantime are skipped. ``before_batch`` is called
+    before each batch and can raise to stop the work.
     """
     stopped = threading.Event()
     rejections: list[commands.ProgramError] = []
@@ -64,7 +70,7 @@ def change(kubectl: Kubectl, targets: Sequence[Object], *, cordon: bool, go_on: 
 
 
 def _batches(targets: Sequence[Object], *, cordon: bool) -> Iterator[tuple[list[str], str]]:
-    """Yield node names with their patch, in batches that keep all processes busy to the end."""
+    """Yield batches of node names with their patch, sized to spread the work evenly over the kubectl processes."""
     rounds = max(math.ceil(len(targets) / (PROCESSES * MAX_BATCH)), 1)
     size = max(math.ceil(len(targets) / (PROCESSES * rounds)), MIN_BATCH)
     for tracked in (True, False):

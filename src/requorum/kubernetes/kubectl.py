@@ -1,4 +1,4 @@
-"""Access to Kubernetes through kubectl: the operator's, or the one on a control-plane host."""
+"""Access Kubernetes through kubectl, on the operator's machine or on a control-plane host."""
 
 import contextlib
 import functools
@@ -26,12 +26,12 @@ SECONDS = 30.0
 DIRECTORIES = (*cri.FOLDERS, "/snap/bin")
 PAGE_SIZE = 250
 MAX_PAGES = 2000
-"""Ends a list whose server never stops sending continue tokens."""
+"""The maximum number of pages in a list, in case the server never stops sending continue tokens."""
 
 
 @dataclass(frozen=True, kw_only=True)
 class Kubectl:
-    """kubectl on a host. ``kubeconfig`` is empty for the operator's default."""
+    """A kubectl client on one host. An empty ``kubeconfig`` selects the operator's default."""
 
     host: Connection
     kubeconfig: str
@@ -54,9 +54,9 @@ class Kubectl:
         return self._read(shape, [*words, "-o=json"], seconds)
 
     def items(self, path: str, *, selector: str = "", page_size: int = PAGE_SIZE) -> Iterator[Object]:
-        """Yield the objects at an API path that match a field selector; raises RequorumError.
+        """Yield the objects at an API path that match a field selector. Raises RequorumError.
 
-        Each page is a call of its own, because ``kubectl get`` collects all its pages in memory before it prints.
+        Each page is a separate call, because ``kubectl get`` would collect all pages in memory before printing.
         """
         token = ""
         for _ in range(MAX_PAGES):
@@ -70,30 +70,30 @@ class Kubectl:
 
     @contextlib.contextmanager
     def reporting(self) -> Iterator[None]:
-        """Turn a failed call or an unreadable answer into a RequorumError that names this kubectl."""
+        """Convert a failed call or an invalid response to a RequorumError that names the host and kubeconfig."""
         try:
             yield
         except commands.ProgramError as err:
             raise RequorumError(f"{self}: {commands.last_line(err.detail) or err.what}") from err
         except (msgspec.DecodeError, ValueError, RecursionError) as err:
-            raise RequorumError(f"{self}: its answer cannot be read: {err}") from err
+            raise RequorumError(f"{self}: the response cannot be parsed: {err}") from err
 
     @functools.cached_property
     def _server_path(self) -> str:
-        """Return the path in the server's URL. A proxy may select the cluster by it, and ``--raw`` drops it."""
+        """The path prefix of the API server's URL. A proxy may use it to select the cluster, but ``--raw`` drops it."""
         with self.reporting():
             server = self.run("config", "view", "--minify", "-o=jsonpath={.clusters[0].cluster.server}").strip()
             return urlsplit(server if "://" in server else f"//{server}").path.rstrip("/")
 
-    def _read(self, shape: type[T], words: Sequence[str], seconds: float) -> T:
-        argv = self._argv("get", *words)
+    def _read(self, shape: type[T], args: Sequence[str], seconds: float) -> T:
+        argv = self._argv("get", *args)
         trace.command(self.host.name, argv)
         with self.reporting():
             text = self.host.call(calls.kubectl_get, argv, fields=fields_of(shape), env=self._env(), seconds=seconds)
             return decoding.from_json(text, shape)
 
-    def _argv(self, *words: str) -> list[str]:
-        return ["kubectl", *([f"--kubeconfig={self.kubeconfig}"] if self.kubeconfig else []), *words]
+    def _argv(self, *args: str) -> list[str]:
+        return ["kubectl", *([f"--kubeconfig={self.kubeconfig}"] if self.kubeconfig else []), *args]
 
     def _env(self) -> dict[str, str]:
         if self.host.local:  # credential plugins need the operator's variables
@@ -106,7 +106,10 @@ def _local_path() -> str:
 
 
 def candidates(kubeconfig: str, hosts: Sequence[Connection]) -> Iterator[Kubectl]:
-    """The ways to try: only a kubeconfig that was named; else each host's admin.conf, then the operator's own."""
+    """Yield the kubectl clients to try, in order.
+
+    If ``kubeconfig`` is given, use only that. Otherwise try each host's admin.conf, then the operator's default.
+    """
     for host in () if kubeconfig else hosts:
         if host.call(files.there, Path(ADMIN)):
             yield Kubectl(host=host, kubeconfig=ADMIN)

@@ -1,4 +1,4 @@
-"""List and drain nodes, and list what runs on them. Every function raises RequorumError where kubectl fails."""
+"""List and drain nodes, and list their workloads. The listing functions raise RequorumError if kubectl fails."""
 
 import math
 from collections.abc import Iterator
@@ -8,13 +8,15 @@ from requorum.kubernetes.kubectl import SECONDS, Kubectl
 from requorum.kubernetes.objects import Object
 
 DRAIN = ("--ignore-daemonsets", "--delete-emptydir-data")
-"""Never ``--force``: a pod that no controller makes again would be lost."""
+"""The flags for ``kubectl drain``. ``--force`` is omitted, because it would permanently delete pods without a
+controller.
+"""
 LEASE_PAGE_SIZE = 2500
-"""A lease is less than a tenth of the size of a node."""
+"""The page size for listing leases, which are less than a tenth of the size of node objects."""
 
 
 def listed(kubectl: Kubectl) -> tuple[Object, ...]:
-    """Return every node, those of the control plane last."""
+    """Return all nodes, with control-plane nodes last."""
     return tuple(sorted(kubectl.items("/api/v1/nodes"), key=lambda node: node.control_plane))
 
 
@@ -25,7 +27,7 @@ def workloads(kubectl: Kubectl) -> Iterator[Object]:
 
 
 def rollouts(kubectl: Kubectl) -> tuple[Object, ...]:
-    """Return the workloads whose rollout is under way."""
+    """Return the workloads that have a rollout in progress."""
     return tuple(workload for workload in workloads(kubectl) if workload.rolling_out)
 
 
@@ -36,7 +38,7 @@ def heartbeats(kubectl: Kubectl) -> dict[str, str | None]:
 
 
 def drain(kubectl: Kubectl, name: str, seconds: float) -> str:
-    """Evict a node's pods for so long; returns what holds it up, empty when it is drained."""
+    """Drain a node, waiting up to ``seconds``. Return the reason for a failure, or an empty string on success."""
     try:
         kubectl.run("drain", *DRAIN, f"--timeout={math.ceil(seconds)}s", "--", name, seconds=seconds + SECONDS)
     except commands.ProgramError as err:
@@ -46,6 +48,6 @@ def drain(kubectl: Kubectl, name: str, seconds: float) -> str:
 
 
 def pods_on(kubectl: Kubectl, name: str) -> list[str]:
-    """The pods that are bound to a node, as ``namespace/name``."""
+    """Return the pods that are bound to a node, as ``namespace/name``."""
     pods = kubectl.items("/api/v1/pods", selector=f"spec.nodeName={name}")
     return [f"{pod.metadata.namespace}/{pod.name}" for pod in pods]

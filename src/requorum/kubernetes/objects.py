@@ -1,4 +1,4 @@
-"""Kubernetes' objects, as far as a shutdown and a startup look at them. Pure."""
+"""The fields of Kubernetes objects that ``shutdown`` and ``startup`` use."""
 
 from collections.abc import Collection, Iterable, Iterator, Sequence
 from typing import Any, get_args
@@ -8,15 +8,18 @@ from msgspec import Struct, field, structs
 from requorum.reasons import Reason
 
 MANAGER = "requorum"
-"""The field manager that cordons. The API server keeps who set a field last, and forgets that when anybody changes it: so what a
-shutdown has cordoned is known for certain, whatever was interrupted or done by hand since."""
+"""The field manager name that requorum uses to cordon nodes.
+
+The API server records which manager last changed each field. This identifies the nodes that a shutdown cordoned, even
+after an interruption or a manual change.
+"""
 UNKNOWN_MANAGER = "before-first-apply"
 """The owner that the first server-side apply gives to all existing fields of an object without managedFields."""
 SHOWN = 5
 
 
 class _Part(Struct, rename="camel", frozen=True):
-    """Fields that are not named are passed over."""
+    """The base class for parts of a Kubernetes object. Undeclared fields are ignored."""
 
 
 class _OwnedSpec(_Part, frozen=True):
@@ -84,7 +87,7 @@ class _Status(_Part, frozen=True):
 
 
 class Object(_Part, frozen=True):
-    """A node, its lease, a namespace, or a workload."""
+    """A Kubernetes node, node lease, namespace or workload."""
 
     kind: str = ""
     metadata: _Metadata = field(default_factory=_Metadata)
@@ -93,28 +96,28 @@ class Object(_Part, frozen=True):
 
     @property
     def name(self) -> str:
-        """Without its namespace."""
+        """The object's name, without its namespace."""
         return self.metadata.name
 
     @property
     def title(self) -> str:
-        """``deployment default/web``."""
+        """The kind, namespace and name for display, such as ``deployment default/web``."""
         return f"{self.kind.lower()} {self.metadata.namespace}/{self.name}"
 
     @property
     def ready(self) -> bool:
-        """What a node said last; that may have been before the outage."""
-        return any((one.type, one.status) == ("Ready", "True") for one in self.status.conditions)
+        """Whether the node last reported itself as Ready. The report may predate the outage."""
+        return any((condition.type, condition.status) == ("Ready", "True") for condition in self.status.conditions)
 
     @property
     def control_plane(self) -> bool:
-        """Whether a node has that role."""
+        """Whether the node has a control-plane role label."""
         return self.metadata.labels != _Labels()
 
     def cordoned_by_us(self, recorded: Collection[str]) -> bool:
-        """Return whether a shutdown has cordoned this node, and nobody else wants it cordoned.
+        """Return whether a shutdown cordoned this node and no other field manager owns the cordon.
 
-        If the API server knows no owner of the cordon, the names ``recorded`` by the last shutdown decide.
+        If the cordon has no known owner, check whether the node is among the names ``recorded`` by the last shutdown.
         """
         owners = {entry.manager for entry in self.metadata.managed_fields if entry.fields_v1.spec.unschedulable}
         owners.discard(UNKNOWN_MANAGER)
@@ -122,7 +125,7 @@ class Object(_Part, frozen=True):
 
     @property
     def rolling_out(self) -> bool:
-        """Whether a workload's controller still has pods to replace without anyone's intervention."""
+        """Whether the workload's controller still has pods that it will replace automatically."""
         spec, status = self.spec, self.status
         if spec.paused or spec.update_strategy.type == "OnDelete":
             return False
@@ -135,7 +138,7 @@ class Object(_Part, frozen=True):
 
     @property
     def missing(self) -> int:
-        """How many of a workload's pods are not ready."""
+        """The number of the workload's desired pods that are not ready."""
         wanted = self.spec.replicas + self.status.desired_number_scheduled
         return max(wanted - self.status.ready_replicas - self.status.number_ready, 0)
 
@@ -153,7 +156,7 @@ class Page(_Part, frozen=True):
 
 
 def fields_of(shape: Any) -> dict[str, Any]:
-    """Return the JSON keys that a type reads, each with the keys that it reads below."""
+    """Return the JSON keys that a struct type declares, each mapped to its nested keys."""
     if arguments := get_args(shape):
         return fields_of(arguments[0])
     if not issubclass(shape, Struct):
@@ -162,19 +165,20 @@ def fields_of(shape: Any) -> dict[str, Any]:
 
 
 def under_way(nodes: Sequence[Object], rollouts: Iterable[Object]) -> Iterator[Reason]:
-    """What a shutdown would interrupt."""
+    """Yield warnings about rollouts and upgrades that a shutdown would interrupt."""
     if rolling := [workload.title for workload in rollouts]:
         yield Reason(
-            code="rollout-in-progress", text=f"a rollout is under way, and goes on after the startup: {some(rolling)}"
+            code="rollout-in-progress",
+            text=f"a rollout is in progress and will continue after startup: {some(rolling)}",
         )
     if len(versions := sorted({node.status.node_info.kubelet_version for node in nodes} - {""})) > 1:
         yield Reason(
             code="upgrade-in-progress",
             subject="kubelet",
-            text=f"an upgrade may be under way: the kubelets are {', '.join(versions)}",
+            text=f"an upgrade may be in progress: the kubelets run different versions ({', '.join(versions)})",
         )
 
 
 def some(names: Sequence[str]) -> str:
-    """The first few, and how many more there are."""
+    """Join the first few names, followed by a count of the rest."""
     return ", ".join(names[:SHOWN]) + (f" and {len(names) - SHOWN} more" if names[SHOWN:] else "")

@@ -1,8 +1,8 @@
-"""Text that may leave a cluster: without the keys and values of Kubernetes' objects."""
+"""Remove Kubernetes keys and values from etcd's server log, so that it can be shared outside the cluster."""
 
 import re
 
-_STRING = r'"(?:[^"\\\n]|\\.)*"?'  # the last line may be cut
+_STRING = r'"(?:[^"\\\n]|\\.)*"?'  # the last line may be truncated
 _OF_REQUESTS = (
     (re.compile(rf'("(?:request|response|key|range_begin|range_end|detail)":){_STRING}'), r'\1"(left out)"'),
     (re.compile(rf'("steps":)\[(?:{_STRING},?)*\]?'), r'\1["(left out)"]'),
@@ -10,12 +10,14 @@ _OF_REQUESTS = (
     (re.compile(r'(\btrace\[\d+\][^{"\n]*)\{.*', re.IGNORECASE), r"\1(left out)"),
     (re.compile(r'(/registry/)[^\s"\\;,}\]]+'), r"\1(left out)"),
 )
-"""Where etcd's log speaks of a slow request, or traces one, it names keys of Kubernetes: that is left out. etcd's sources:
-etcdserver's util.go (warnOfExpensiveRequest), pkg/traceutil/trace.go (logInfo)."""
+"""The patterns and replacements for slow-request warnings and traces, which contain Kubernetes keys.
+
+See ``warnOfExpensiveRequest`` in etcdserver/util.go and ``logInfo`` in pkg/traceutil/trace.go.
+"""
 
 
 def without_keys(log: str) -> str:
-    """etcd's log without what it says of single requests."""
-    for what, instead in _OF_REQUESTS:
-        log = what.sub(instead, log)
+    """Return a server log with the details of individual requests removed."""
+    for pattern, replacement in _OF_REQUESTS:
+        log = pattern.sub(replacement, log)
     return log
