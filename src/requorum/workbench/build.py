@@ -18,9 +18,7 @@ import secrets
 import signal
 import subprocess
 import tempfile
-import time
 from collections.abc import Iterable, Iterator
-from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from pathlib import Path
 from typing import TypedDict
@@ -37,8 +35,10 @@ from requorum.etcdfiles.mvcc.digests import Digests, digests_of
 from requorum.etcdfiles.protowire import WireError
 from requorum.etcdfiles.replay import requests
 from requorum.etcdfiles.wal import waldir, writing
+from requorum.hosts.parallel import in_background
 from requorum.hosts.system import commands, files
 from requorum.hosts.timeouts import seconds_for, time_limit
+from requorum.polling import attempts
 
 START_SECONDS = 120.0
 STOP_SECONDS = 30.0
@@ -334,13 +334,11 @@ def not_closed() -> RequorumError:
 
 def _wait_applied(last: int, binaries: Binaries, build_dir: Path, sockets: str) -> None:
     """Wait until every entry is applied."""
-    deadline = time.monotonic() + START_SECONDS
     last_state: object = ""
-    while time.monotonic() < deadline:
+    for _ in attempts(START_SECONDS, 0.02):
         if not Path(sockets, CLIENT).exists():  # etcdctl would wait a second before its second try
             last_state = "etcd is not listening yet"
             _fail_if_fatal(build_dir)
-            time.sleep(0.01)
             continue
         try:
             response = client.ctl_json(
@@ -357,7 +355,6 @@ def _wait_applied(last: int, binaries: Binaries, build_dir: Path, sockets: str) 
         except (KeyError, IndexError, TypeError, ValueError) as err:
             last_state = f"the status response cannot be parsed: {err!r}"
         _fail_if_fatal(build_dir)
-        time.sleep(0.03)
     raise RequorumError(f"the temporary etcd did not become ready within {START_SECONDS:.0f} s: {last_state}")
 
 
@@ -464,10 +461,9 @@ def _check(recipe: Recipe, partial_file: Path, target: Path, *, in_full: bool) -
     try:
         _cut(partial_file)
         if in_full:
-            with ThreadPoolExecutor(max_workers=1) as pool:
-                sealing = pool.submit(_sealed, partial_file)
+            with in_background(lambda: _sealed(partial_file)) as checksum:
                 digest, total_keys = read(partial_file)
-                sha256 = sealing.result()
+                sha256 = checksum.result()
         revision = dbfile.read_facts(str(partial_file)).revision
     except EtcdFileError as err:
         raise RequorumError(f"the built snapshot cannot be read: {err}") from err
