@@ -8,7 +8,7 @@ import time
 from collections.abc import Callable, Sequence
 from functools import partial
 from pathlib import Path
-from typing import Any
+from typing import Any, TypeVar
 from urllib.parse import urlsplit
 
 from requorum.deployments import controlplane, kinds, kubelet, name_resolution
@@ -48,6 +48,8 @@ from requorum.survey.member import leftovers, shell_fallback, shutdown_record, s
 from requorum.survey.member.endpoint import Endpoint
 from requorum.survey.readers import causes, data_dir, disk_layout
 
+T = TypeVar("T")
+
 MAX_PARALLEL_READS = 40
 
 shell_fallback.register()
@@ -77,27 +79,29 @@ def survey_hosts(
     """
     readers = readers or connections
     hosts = [host for host in inventory.hosts if host.name not in powered_off]
-    reading = [
+    member_jobs = [
         partial(survey_member, host, connections[host.name], binaries, in_full=in_full, reader=readers[host.name])
         for host in hosts
+        if "etcd" in host.roles
     ]
-    at_hosts = [partial(look_at_host, host, connections[host.name]) for host in hosts]
-    wanted = [*inventory.snapshots, *snapshots]
-    saved = [partial(read_snapshot, str(member), readers, in_full=in_full) for member in wanted]
-    members, seen, read = _all_at_once(
-        [member for member, host in zip(reading, hosts, strict=True) if "etcd" in host.roles], at_hosts, saved
-    )
+    host_jobs = [partial(look_at_host, host, connections[host.name]) for host in hosts]
+    snapshot_jobs = [
+        partial(read_snapshot, str(path), readers, in_full=in_full) for path in (*inventory.snapshots, *snapshots)
+    ]
+    members, host_evidence, snapshot_evidence = _run_together(member_jobs, host_jobs, snapshot_jobs)
     assumed = {host.name for host in hosts if host.assumed}
-    no_members = {host.name for host in seen if host.name in assumed and _has_api_server(host)}
-    members = [member for member in members if not (member.absent and member.host in no_members)]
+    etcd_optional = {host.name for host in host_evidence if host.name in assumed and _has_api_server(host)}
+    members = [member for member in members if not (member.absent and member.host in etcd_optional)]
     members = leftovers.without_each_other(members)
-    around = leftovers.snapshots(
-        members, read, lambda member: connections[member.host], lambda member: member.host, in_full=in_full
+    leftover_jobs = leftovers.snapshots(
+        members, snapshot_evidence, lambda member: connections[member.host], lambda member: member.host, in_full=in_full
     )
-    read += (_all_at_once([], [], around))[2]
+    snapshot_evidence += _run_jobs(leftover_jobs)
     members = status.hashed(members, lambda member: connections[member.host])
-    together = _together(members, read, lambda member: readers[member.host], readers, in_full=in_full)
-    return _survey(inventory.cluster, together, read, in_full=in_full, binaries=binaries, hosts=seen)
+    results = _together(members, snapshot_evidence, readers, in_full=in_full)
+    return _survey(
+        inventory.cluster, results, snapshot_evidence, in_full=in_full, binaries=binaries, hosts=host_evidence
+    )
 
 
 def _has_api_server(host: HostEvidence) -> bool:
@@ -123,7 +127,7 @@ def survey_dirs(
     binaries: Binaries | None = None,
 ) -> Survey:
     """Survey local data dirs, such as copies from the hosts, and snapshot files."""
-    data_dirs, saved = [], [path.absolute() for path in snapshots]
+    data_dirs, snapshot_paths = [], [path.absolute() for path in snapshots]
     inner: dict[Path, str] = {}
     for path in (path.absolute() for path in dirs):
         if _looks_like_an_inventory(path):
@@ -141,32 +145,30 @@ def survey_dirs(
             data_dirs.append(path)
             inner[path] = datadir.inner_of(str(path))
         elif kind == "db":
-            saved.append(path)
+            snapshot_paths.append(path)
         else:
             raise UsageError(f"{path} is a {kind}; expected a data dir or a snapshot file")
-    apart: list[Path | None] = [*wal_dirs]
-    apart += [None] * (len(data_dirs) - len(apart))
     names = _names(data_dirs)
-    reading = [
+    member_jobs = [
         partial(
             read_dir,
             LocalConnection(),
             str(path),
             names[number],
-            wal_dir=str(apart[number] or ""),
+            wal_dir=str(wal_dirs[number]) if number < len(wal_dirs) else "",
             in_full=in_full,
             inner=inner[path],
             others=tuple(str(other) for other in data_dirs if other != path),
         )
         for number, path in enumerate(data_dirs)
     ]
-    members, _, read = _all_at_once(
-        reading, [], [partial(read_snapshot, str(path), None, in_full=in_full) for path in saved]
+    snapshot_jobs = [partial(read_snapshot, str(path), None, in_full=in_full) for path in snapshot_paths]
+    members, _, snapshot_evidence = _run_together(member_jobs, [], snapshot_jobs)
+    snapshot_evidence += _run_jobs(
+        leftovers.snapshots(members, snapshot_evidence, lambda _: LocalConnection(), lambda _: "", in_full=in_full)
     )
-    around = leftovers.snapshots(members, read, lambda _: LocalConnection(), lambda _: "", in_full=in_full)
-    read += (_all_at_once([], [], around))[2]
-    together = _together(members, read, lambda _: LocalConnection(), None, in_full=in_full)
-    return _survey("", together, read, in_full=in_full, binaries=binaries)
+    results = _together(members, snapshot_evidence, None, in_full=in_full)
+    return _survey("", results, snapshot_evidence, in_full=in_full, binaries=binaries)
 
 
 @dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
@@ -177,13 +179,12 @@ class _Together:
     compared: tuple[Comparison, ...] = ()
     merged: tuple[MergedLog, ...] = ()
     forks: tuple[Fork, ...] = ()
-    untied: tuple[Comparison, ...] = ()
+    disjoint: tuple[Comparison, ...] = ()
 
 
 def _together(
     members: Sequence[MemberEvidence],
     snapshots: Sequence[SnapshotEvidence],
-    connection_of: Callable[[MemberEvidence], Connection],
     connections: Connections | None,
     *,
     in_full: bool,
@@ -193,25 +194,23 @@ def _together(
     The WALs are always compared. If any member responds, stopped members with a disjoint WAL are compared with the live
     cluster. Otherwise the dbs are compared, and the WALs are merged on top of a db that is not outvoted.
     """
-    alive = any(member.status for member in members)
 
-    def host_of(snapshot: SnapshotEvidence) -> Connection:
-        return connections[snapshot.host] if snapshot.host and connections is not None else LocalConnection()
+    def connection_of(evidence: MemberEvidence | SnapshotEvidence) -> Connection:
+        return connections[evidence.host] if evidence.host and connections is not None else LocalConnection()
 
-    def tell() -> _Together:
-        told = restores.told(members, connection_of)
-        forks = wals.forks(told, connection_of)
-        if alive:
-            return _Together(members=told, forks=forks, untied=disjoint_wals.with_served(told, connection_of, forks))
-        placed = db_ahead_of_wal.placed(told, connection_of, forks)
-        comparisons = dbs.compare(placed, connection_of, snapshots, host_of, in_full=in_full)
-        checked = dbs.with_provenance(placed, comparisons, connection_of, forks) if in_full else placed
-        out, _ = majority.outvoted(comparisons)
-        merged = merge.merge(checked, connection_of, in_full=in_full, without=tuple(out), forks=forks)
-        apart = disjoint_wals.with_furthest(checked, connection_of, forks) if in_full else ()
-        return _Together(members=checked, compared=comparisons, merged=merged, forks=forks, untied=apart)
-
-    return tell()
+    members = restores.told(members, connection_of)
+    forks = wals.forks(members, connection_of)
+    if any(member.status for member in members):
+        disjoint = disjoint_wals.compare_all(members, connection_of, forks, live=True)
+        return _Together(members=members, forks=forks, disjoint=disjoint)
+    members = db_ahead_of_wal.placed(members, connection_of, forks)
+    comparisons = dbs.compare(members, connection_of, snapshots, connection_of, in_full=in_full)
+    if in_full:
+        members = dbs.with_provenance(members, comparisons, connection_of, forks)
+    outvoted, _ = majority.outvoted(comparisons)
+    merged = merge.merge(members, connection_of, in_full=in_full, without=tuple(outvoted), forks=forks)
+    disjoint = disjoint_wals.compare_all(members, connection_of, forks, live=False) if in_full else ()
+    return _Together(members=members, compared=comparisons, merged=merged, forks=forks, disjoint=disjoint)
 
 
 def _names(dirs: Sequence[Path]) -> list[str]:
@@ -224,13 +223,18 @@ def _names(dirs: Sequence[Path]) -> list[str]:
     return [str(path) for path in dirs]
 
 
-def _all_at_once(
-    members: "Sequence[partial[MemberEvidence]]",
-    hosts: "Sequence[partial[HostEvidence]]",
-    snapshots: "Sequence[partial[SnapshotEvidence]]",
+def _run_jobs(jobs: Sequence[Callable[[], T]]) -> list[T]:
+    return parallel_map(lambda job: job(), jobs, limit=MAX_PARALLEL_READS)
+
+
+def _run_together(
+    members: Sequence[Callable[[], MemberEvidence]],
+    hosts: Sequence[Callable[[], HostEvidence]],
+    snapshots: Sequence[Callable[[], SnapshotEvidence]],
 ) -> tuple[list[MemberEvidence], list[HostEvidence], list[SnapshotEvidence]]:
+    """Run all three kinds of job in one thread pool, and return the results by kind."""
     jobs: list[Callable[[], Any]] = [*members, *hosts, *snapshots]
-    results = iter(parallel_map(lambda job: job(), jobs, limit=MAX_PARALLEL_READS))
+    results = iter(_run_jobs(jobs))
     return [next(results) for _ in members], [next(results) for _ in hosts], [next(results) for _ in snapshots]
 
 
@@ -244,28 +248,22 @@ def _survey(
     hosts: Sequence[HostEvidence] = (),
 ) -> Survey:
     members = results.members
-    available = [member.binaries for member in members if member.binaries] or ([binaries] if binaries else [])
-    newest = max(
-        (binaries.version for binaries in available),
-        key=versions.numbers,
-        default=member_binaries.version_of_images(members),
-    )
+    installed = [member.binaries.version for member in members if member.binaries]
+    etcd_versions = installed or [binaries.version if binaries else member_binaries.version_of_images(members)]
     return Survey(
         cluster=cluster,
         at=datetime.datetime.now(datetime.UTC).isoformat(timespec="seconds"),
         verified=in_full,
         members=tuple(members),
         snapshots=tuple(snapshots),
-        etcd_version=newest,
-        etcdutl_can_bump=all(versions.can_bump(binaries.version) for binaries in available)
-        if available
-        else versions.can_bump(newest),
+        etcd_version=max(etcd_versions, key=versions.numbers),
+        etcdutl_can_bump=all(map(versions.can_bump, etcd_versions)),
         hosts=tuple(hosts),
         compared=results.compared,
         merged=results.merged,
         forks=results.forks,
         logs_compared=True,
-        untied=results.untied,
+        untied=results.disjoint,
     )
 
 

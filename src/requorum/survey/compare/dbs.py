@@ -6,14 +6,12 @@ a flipped byte in a db.
 """
 
 import dataclasses
-import secrets
 from collections import Counter
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 
 from requorum.errors import RequorumError
 from requorum.etcdfiles.replay.provenance import UNTOLD
 from requorum.evidence.model import (
-    NOTHING,
     Comparison,
     DbEvidence,
     Fork,
@@ -29,18 +27,22 @@ from requorum.evidence.model import (
 from requorum.evidence.ranges import count, within
 from requorum.evidence.timelines import applied_alike, founded, of_one_log, restored_with
 from requorum.hosts.connection import Connection, LocalConnection
-from requorum.survey.compare import merge
+from requorum.survey.compare import merge, pairwise
+from requorum.survey.compare.pairwise import DbFile
+from requorum.survey.compare.wals import ConnectionOf
 from requorum.survey.readers import data_dir
 
 _HELD = ("records", "start", "beyond", "refuted")
 """The kinds of WAL alignment that leave the db's consistent index uncorrected."""
+_Pair = tuple[DbFile, DbFile, int]
+"""Two dbs, and the revision up to which they are compared."""
 _State = tuple[int, int] | None
 """The digests of a db's live keys and of all its records at one revision, or None if they are unknown."""
 
 
 def compare(
     members: Sequence[MemberEvidence],
-    connection_of: Callable[[MemberEvidence], Connection],
+    connection_of: ConnectionOf,
     snapshots: Sequence[SnapshotEvidence] = (),
     host_of: Callable[[SnapshotEvidence], Connection] = lambda _: LocalConnection(),
     *,
@@ -57,15 +59,19 @@ def compare(
         # A member without a WAL has no cluster id, so it is included only if there is a single cluster.
         group = [member for member in members if _cluster(member, clusters) == cluster]
         comparisons += [*(_keys(group, connection_of) if in_full else ()), *_revisions(group)]
-        comparisons += _with_snapshots(group, connection_of, snapshots, host_of) if in_full else []
-    comparisons += _with_earlier(members, connection_of) if in_full and len(clusters) > 1 else []
+        for snapshot in snapshots if in_full else ():
+            comparisons += _compare_snapshot(_snapshot_pairs(group, connection_of, snapshot, host_of(snapshot)))
+    if in_full and len(clusters) > 1:
+        for a, b, revision in _restore_pairs(members, connection_of):
+            by_digest = pairwise.compare(a, b, revision, "digest")
+            comparisons += by_digest or pairwise.compare(a, b, revision, "surviving-keys")
     return tuple(comparison for comparison in comparisons if len(comparison.stands) > 1)
 
 
 def with_provenance(
     members: Sequence[MemberEvidence],
     comparisons: Sequence[Comparison],
-    connection_of: Callable[[MemberEvidence], Connection],
+    connection_of: ConnectionOf,
     forks: Sequence[Fork] = (),
 ) -> list[MemberEvidence]:
     """Check unconfirmed dbs against the WALs, and return the members with the results.
@@ -122,9 +128,7 @@ def _removed(member: MemberEvidence, members: Sequence[MemberEvidence]) -> bool:
     )
 
 
-def _written_since(
-    member: MemberEvidence, db: DbEvidence, settled: int, connection_of: Callable[[MemberEvidence], Connection]
-) -> bool:
+def _written_since(member: MemberEvidence, db: DbEvidence, settled: int, connection_of: ConnectionOf) -> bool:
     """Return whether the member's WAL wrote all db records after revision ``settled``.
 
     Return False without checking if the comparison with other dbs covered no write at all.
@@ -141,7 +145,7 @@ def _held_against_logs(
     member: MemberEvidence,
     db: DbEvidence,
     members: Sequence[MemberEvidence],
-    connection_of: Callable[[MemberEvidence], Connection],
+    connection_of: ConnectionOf,
     forks: Sequence[Fork],
 ) -> MemberEvidence:
     alignment_kind = db.alignment.kind if db.alignment else ""
@@ -184,7 +188,7 @@ def _of_another(
     member: MemberEvidence,
     db: DbEvidence,
     members: Sequence[MemberEvidence],
-    connection_of: Callable[[MemberEvidence], Connection],
+    connection_of: ConnectionOf,
     forks: Sequence[Fork],
 ) -> tuple[tuple[bytes, ...], int]:
     """Fetch the longest WAL of the member's timeline that starts at entry 1. Raises RequorumError.
@@ -236,7 +240,7 @@ def _settled_to(member: MemberEvidence, db: DbEvidence, comparisons: Sequence[Co
     return revision
 
 
-def _keys(members: Sequence[MemberEvidence], connection_of: Callable[[MemberEvidence], Connection]) -> list[Comparison]:
+def _keys(members: Sequence[MemberEvidence], connection_of: ConnectionOf) -> list[Comparison]:
     """Compare the members' records at each db's revision, and at each revision that a member was restored from.
 
     A db takes part in a comparison if it has reached that revision and was not compacted past it.
@@ -260,108 +264,51 @@ def _keys(members: Sequence[MemberEvidence], connection_of: Callable[[MemberEvid
     ]
 
 
-def _with_snapshots(
-    members: Sequence[MemberEvidence],
-    connection_of: Callable[[MemberEvidence], Connection],
-    snapshots: Sequence[SnapshotEvidence],
-    host_of: Callable[[SnapshotEvidence], Connection],
-) -> list[Comparison]:
-    """Each snapshot and each member, at the lower revision of the two: what lives then. Where a snapshot is ahead of every
-    member, and was compacted beyond what they hold: what it still holds of their time; one that has all of it is enough."""
-    dbs = [
-        (member, member.readable_db)
-        for member in members
-        if member.readable_db and member.readable_db.sound and connection_of(member).has_python
-    ]
-    dbs.sort(key=lambda pair: -pair[1].revision)
-    out = []
-    for snapshot in snapshots:
-        saved, connection = snapshot.db, host_of(snapshot)
-        if not isinstance(saved, DbEvidence) or not saved.sound or not connection.has_python:
-            continue
-        comparisons = [
-            _compared(member, snapshot, _same_time(db, connection_of(member), saved, connection)) for member, db in dbs
-        ]
-        if not any(comparisons) and dbs and saved.revision > dbs[0][1].revision:
-            for member, db in dbs:
-                pair = _by_remnants(db, connection_of(member), saved, connection, sealed=_sealed(saved))
-                comparisons.append(_compared(member, snapshot, pair))
-                if comparisons[-1] is not None and comparisons[-1].agreed:
-                    break
-            if not any(comparisons):
-                member, db = dbs[0]
-                comparisons = [_compared(member, snapshot, (db.revision, "", NOTHING))]
-        out += [comparison for comparison in comparisons if comparison is not None]
-    return out
+def _snapshot_pairs(
+    members: Sequence[MemberEvidence], connection_of: ConnectionOf, snapshot: SnapshotEvidence, host: Connection
+) -> list[_Pair]:
+    """Pair each member's db with a snapshot at the lower of their revisions, starting with the newest db."""
+    db = snapshot.sound_db
+    if db is None or not host.has_python:
+        return []
+    snapshot_file = DbFile(snapshot.name, host, db, lacks_checksum=not (db.status and db.status.trailer))
+    files = sorted(_db_files(members, connection_of), key=lambda file: -file.db.revision)
+    return [(file, snapshot_file, min(file.db.revision, db.revision)) for file in files]
 
 
-def _sealed(saved: DbEvidence) -> bool:
-    """Whether a checksum covers all of a snapshot."""
-    return saved.status is not None and saved.status.trailer
-
-
-def _with_earlier(
-    members: Sequence[MemberEvidence], connection_of: Callable[[MemberEvidence], Connection]
-) -> list[Comparison]:
-    """Each member of a cluster that was restored, and each of another one: up to the restore they may be of one history."""
-    out, boot = [], founded(members)
+def _restore_pairs(members: Sequence[MemberEvidence], connection_of: ConnectionOf) -> Iterator[_Pair]:
+    """Pair each restored member with each member of another cluster. They may share a timeline up to the restore."""
+    initial_members = founded(members)
     for restored in members:
-        saved, there = restored.db, connection_of(restored)
-        revision = restored_with(restored, boot)
-        if revision < 2 or not there.has_python or not isinstance(saved, DbEvidence) or restored.wal is None:
+        db, wal, host = restored.readable_db, restored.wal, connection_of(restored)
+        revision = restored_with(restored, initial_members)
+        if revision < 2 or db is None or wal is None or not host.has_python:
             continue
-        for member in members:
-            db, here = member.db, connection_of(member)
-            if not here.has_python or not isinstance(db, DbEvidence) or not db.sound or member.wal is None:
-                continue
-            if member.wal.cluster_id not in (0, restored.wal.cluster_id):
-                upto = min(revision, db.revision)
-                pair = _same_time(db, here, saved, there, upto) or _by_remnants(db, here, saved, there, upto)
-                out.append(_compared(member, restored, pair))
-    return [comparison for comparison in out if comparison is not None]
+        others = [member for member in members if member.wal and member.wal.cluster_id not in (0, wal.cluster_id)]
+        for file in _db_files(others, connection_of):
+            yield file, DbFile(restored.name, host, db), min(revision, file.db.revision)
 
 
-_Pair = tuple[int, str, str] | None
-"""Up to which revision two dbs were compared, and what the member's and the snapshot's came to; None where nothing was."""
+def _db_files(members: Sequence[MemberEvidence], connection_of: ConnectionOf) -> list[DbFile]:
+    """Return the members' undamaged dbs, except those on hosts without Python."""
+    files = [DbFile(member.name, connection_of(member), db) for member in members if (db := member.sound_db)]
+    return [file for file in files if file.host.has_python]
 
 
-def _compared(member: MemberEvidence, other: MemberEvidence | SnapshotEvidence, pair: _Pair) -> Comparison | None:
-    if pair is None:
-        return None
-    revision, mine, its = pair
-    stands = (MemberValue(member=member.name, value=mine), MemberValue(member=other.name, value=its))
-    return Comparison.records(revision, stands)
+def _compare_snapshot(pairs: Sequence[_Pair]) -> list[Comparison]:
+    """Compare one snapshot with the members' dbs by digest.
 
-
-def _same_time(db: DbEvidence, here: Connection, saved: DbEvidence, there: Connection, upto: int = 0) -> _Pair:
-    """What lives at a revision of which both know everything: ``upto``, or the lower one of theirs."""
-    revision = upto or min(saved.revision, db.revision)
-    if revision < max(saved.compact_revision, db.compact_revision):
-        return None
-    try:
-        (its,) = there.call(data_dir.states_at, saved.path, (revision,))
-        (mine,) = here.call(data_dir.states_at, db.path, (revision,))
-    except RequorumError:
-        return None
-    return None if its is None or mine is None else (revision, f"{mine[0]:x}", f"{its[0]:x}")
-
-
-def _by_remnants(
-    db: DbEvidence, here: Connection, saved: DbEvidence, there: Connection, upto: int = 0, *, sealed: bool = True
-) -> _Pair:
-    """How many remnants of an earlier db's time there are in a snapshot, and how many of them that db holds: up to the newest of
-    those the two are of one history."""
-    key, upto = secrets.token_hex(32), upto or db.revision
-    try:
-        asked = there.call(data_dir.remnants_of, saved.path, upto, key)
-        matched = here.call(data_dir.matched, db.path, upto, key, asked) if asked else None
-    except RequorumError:
-        return None
-    if matched is None:
-        return None
-    if not sealed and 2 * matched.kept < matched.live:
-        return upto, "", NOTHING
-    return upto if matched.missing else matched.revision, str(matched.kept), str(matched.kept + matched.missing)
+    If no digests can be compared and the snapshot is ahead of every db, compare its surviving keys instead, and stop at the
+    first db that has them all.
+    """
+    results = [result for pair in pairs for result in pairwise.compare(*pair, "digest")]
+    if results or not pairs or any(file.db.revision >= snapshot.db.revision for file, snapshot, _ in pairs):
+        return results
+    for pair in pairs:
+        results += pairwise.compare(*pair, "surviving-keys")
+        if results and results[-1].agreed:
+            break
+    return results or [pairwise.no_overlap(*pairs[0])]
 
 
 def _stands(

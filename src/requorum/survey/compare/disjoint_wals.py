@@ -1,141 +1,70 @@
-"""Hold disks that no log ties to the others against those: whether they are of one history.
+"""Check whether members whose WALs share no entry are on the same timeline.
 
-A quorum that was set back, or restored by hand, goes on without what it had acknowledged before, and one disk may be all that
-still has it. By its indexes and revisions such a disk looks like one that lags, once the others have gone on. Two logs that
-share an entry, by index and term, share all before it; where there is none, what their dbs hold must tell.
+A quorum that was rolled back or restored by hand continues without writes that it had acknowledged, and a single disk may have
+the only copy. Once the others have moved on, that disk's indexes and revisions make it look like a lagging member. Two WALs that
+share an entry (same index and term) share all earlier entries. Without a shared entry, the dbs must be compared.
 """
 
-from __future__ import annotations
+from collections.abc import Iterator, Sequence
 
-import functools
-import secrets
-from collections.abc import Callable, Iterator, Sequence
-
-from requorum.errors import RequorumError
-from requorum.evidence.model import (
-    NOT_COMPARED,
-    Comparison,
-    DbEvidence,
-    Fork,
-    MemberEvidence,
-    MemberValue,
-)
+from requorum.evidence.model import Comparison, Fork, MemberEvidence
 from requorum.evidence.timelines import of_one_log
-from requorum.hosts.connection import Connection
-from requorum.hosts.system import commands
-from requorum.survey.member.endpoint import Endpoint
-from requorum.survey.readers import data_dir, live_keys
+from requorum.survey.compare import pairwise
+from requorum.survey.compare.pairwise import DbFile, LiveDb
+from requorum.survey.compare.wals import ConnectionOf
 
 
-def with_served(
-    members: Sequence[MemberEvidence], connection_of: Callable[[MemberEvidence], Connection], forks: Sequence[Fork]
+def compare_all(
+    members: Sequence[MemberEvidence], connection_of: ConnectionOf, forks: Sequence[Fork], *, live: bool
 ) -> tuple[Comparison, ...]:
-    """Compare each stopped member's db with what a member serves: the one of the highest revision."""
+    """Compare the member with the highest revision with each member whose WAL shares no entry with its own.
+
+    With ``live``, the reference is a running voter, and only stopped members are compared with it.
+    """
+    pairs = _live_pairs(members, connection_of, forks) if live else _stopped_pairs(members, connection_of, forks)
+    return tuple(result for a, b in pairs for result in pairwise.compare(a, b, a.db.revision, "fork-point"))
+
+
+def _live_pairs(
+    members: Sequence[MemberEvidence], connection_of: ConnectionOf, forks: Sequence[Fork]
+) -> Iterator[tuple[DbFile, DbFile | LiveDb]]:
+    """Pair each stopped member that has a disjoint WAL with the running voter that has the highest revision."""
     serving = [
-        (member.status.revision, member.name, member)
+        (status.revision, member.name, member)
         for member in members
-        if member.status and member.status.leader and not member.status.learner
+        if (status := member.status) and status.leader and not status.learner
     ]
     if not serving:
-        return ()
-    asked, out = max(serving, key=lambda one: one[:2])[2], []
-    for member, db in _untied(members, asked, forks, or_restored=True):
-        if member.known_process is None or not member.known_process.running:
-            out += _held_against(
-                member, db, connection_of(member), asked, functools.partial(_served, asked, connection_of)
-            )
-    return tuple(out)
-
-
-def with_furthest(
-    members: Sequence[MemberEvidence], connection_of: Callable[[MemberEvidence], Connection], forks: Sequence[Fork]
-) -> tuple[Comparison, ...]:
-    """Compare each db with the one of the highest revision, where nothing runs."""
-    dbs = [
-        (member.readable_db.revision, member.name, member, member.readable_db)
-        for member in members
-        if member.readable_db and member.readable_db.sound and connection_of(member).has_python
-    ]
-    if len(dbs) < 2:
-        return ()
-    _, _, furthest, saved = max(dbs, key=lambda one: one[:2])
-    began = furthest.wal is not None and furthest.wal.restored_at is not None
-
-    def remnants_of(revision: int, key: str) -> tuple[bytes, bool]:
-        asked = connection_of(furthest).call(data_dir.remnants_of, saved.path, revision, key)
-        if asked is None:
-            raise RequorumError(f"{saved.path} cannot be read")
-        return asked, saved.compact_revision <= revision
-
-    out = []
-    for member, db in _untied(members, furthest, forks):
-        clusters = {one.wal.cluster_id for one in (member, furthest) if one.wal}
-        # a log that shows how its cluster began tells more than its records do
-        if db.revision <= saved.revision and not (len(clusters) > 1 and began):
-            out += _held_against(member, db, connection_of(member), furthest, remnants_of)
-    return tuple(out)
-
-
-def _untied(
-    members: Sequence[MemberEvidence],
-    other: MemberEvidence,
-    forks: Sequence[Fork],
-    *,
-    or_restored: bool = False,
-) -> Iterator[tuple[MemberEvidence, DbEvidence]]:
-    """The members with a sound db whose logs share nothing with another's, whatever these say of where they part.
-
-    With ``or_restored``, also the members that were restored from a snapshot while ``other`` was not. Under the cluster's own
-    token their first entries are the same, whatever the snapshot contained.
-    """
+        return
+    _, _, newest = max(serving, key=lambda row: row[:2])
+    reference = LiveDb(newest.name, connection_of(newest), newest)
     for member in members:
-        if (
-            member is not other
-            and member.readable_db
-            and member.readable_db.sound
-            and (not of_one_log(member, other, forks) or (or_restored and _restored(member) and not _restored(other)))
-        ):
-            yield member, member.readable_db
+        db, process = member.sound_db, member.known_process
+        if member is newest or db is None or (process and process.running):
+            continue
+        # A restore with the cluster's own token recreates the same first entries, whatever the snapshot contained.
+        if not of_one_log(member, newest, forks) or (_was_restored(member) and not _was_restored(newest)):
+            yield DbFile(member.name, connection_of(member), db), reference
 
 
-def _restored(member: MemberEvidence) -> bool:
-    return member.wal is not None and bool(member.wal.restored_at)
+def _stopped_pairs(
+    members: Sequence[MemberEvidence], connection_of: ConnectionOf, forks: Sequence[Fork]
+) -> Iterator[tuple[DbFile, DbFile | LiveDb]]:
+    """Pair each member that has a disjoint WAL with the db that has the highest revision."""
+    files = [(member, DbFile(member.name, connection_of(member), db)) for member in members if (db := member.sound_db)]
+    readable = [(member, file) for member, file in files if file.host.has_python]
+    if len(readable) < 2:
+        return
+    newest, reference = max(readable, key=lambda row: (row[1].db.revision, row[1].name))
+    for member, file in files:
+        if member is newest or file.db.revision > reference.db.revision or of_one_log(member, newest, forks):
+            continue
+        # Between different clusters, a WAL that shows how its cluster began is better evidence than the records.
+        wal = newest.wal
+        if wal and wal.restored_at is not None and member.wal and member.wal.cluster_id != wal.cluster_id:
+            continue
+        yield file, reference
 
 
-def _held_against(
-    member: MemberEvidence,
-    db: DbEvidence,
-    here: Connection,
-    other: MemberEvidence,
-    remnants_of: Callable[[int, str], tuple[bytes, bool]],
-) -> list[Comparison]:
-    """Up to which revision a db holds what another still has of its time, and whether it holds all of it. ``remnants_of`` gives
-    that for a revision and a key, and whether it is all that lived then."""
-    key, names = secrets.token_hex(32), (member.name, other.name)
-    same = tuple(MemberValue(member=name, value="the same") for name in names)
-    unknown = [Comparison(kind="not-compared", what=NOT_COMPARED, stands=same)]
-    if not here.has_python:
-        return unknown
-    try:
-        asked, whole = remnants_of(db.revision, key)
-        matched = here.call(data_dir.matched, db.path, db.revision, key, asked, whole=whole)
-    except (RequorumError, commands.ProgramError):
-        return unknown
-    if matched is None:
-        return unknown
-    upto = db.revision if whole and matched.one_history else max(matched.revision, 1)
-    told = [Comparison.records(upto, same)]
-    if matched.one_history:
-        return told
-    held = (matched.kept, matched.kept + matched.missing + matched.alone)
-    stands = tuple(MemberValue(member=name, value=str(value)) for name, value in zip(names, held, strict=True))
-    return [*told, Comparison.records(db.revision, stands)]
-
-
-def _served(
-    asked: MemberEvidence, connection_of: Callable[[MemberEvidence], Connection], revision: int, key: str
-) -> tuple[bytes, bool]:
-    if asked.known_config is None or asked.binaries is None:
-        raise RequorumError(f"{asked.name} cannot be asked")
-    endpoint = Endpoint(host=connection_of(asked), tools=asked.binaries, config=asked.known_config)
-    return endpoint.call(live_keys.remnants, revision, key)
+def _was_restored(member: MemberEvidence) -> bool:
+    return bool(member.wal and member.wal.restored_at)

@@ -1,0 +1,112 @@
+"""Compare two dbs to find out whether they belong to the same timeline. Only hashes leave their hosts."""
+
+import secrets
+from dataclasses import dataclass
+from typing import Literal
+
+from requorum.errors import RequorumError
+from requorum.evidence.model import NOT_COMPARED, NOTHING, Comparison, DbEvidence, MemberEvidence, MemberValue
+from requorum.hosts.connection import Connection
+from requorum.hosts.system import commands
+from requorum.survey.member.endpoint import Endpoint
+from requorum.survey.readers import data_dir, live_keys
+
+Method = Literal["digest", "surviving-keys", "fork-point"]
+_SAME = "the same"
+"""The value that is stored for both dbs if a comparison has no digest or count to show."""
+
+
+@dataclass(frozen=True, slots=True)
+class DbFile:
+    """A member's db or a snapshot file. ``lacks_checksum`` is set only for a snapshot without a verified checksum."""
+
+    name: str
+    host: Connection
+    db: DbEvidence
+    lacks_checksum: bool = False
+
+    def digest(self, revision: int) -> str:
+        """Return the digest of the keys that are live at ``revision``, or an empty string if it is unknown."""
+        if revision < self.db.compact_revision:
+            return ""
+        (state,) = self.host.call(data_dir.states_at, self.db.path, (revision,))
+        return "" if state is None else f"{state[0]:x}"
+
+    def hash_keys(self, revision: int, hash_key: str) -> tuple[bytes, bool]:
+        """Return hashes of the keys that survive from ``revision``, and whether they cover all keys at that revision."""
+        hashes = self.host.call(data_dir.remnants_of, self.db.path, revision, hash_key)
+        if hashes is None:
+            raise RequorumError(f"{self.db.path} cannot be read")
+        return hashes, self.db.compact_revision <= revision
+
+
+@dataclass(frozen=True, slots=True)
+class LiveDb:
+    """The db of a running member, which is read through etcdctl."""
+
+    name: str
+    host: Connection
+    member: MemberEvidence
+
+    def hash_keys(self, revision: int, hash_key: str) -> tuple[bytes, bool]:
+        """Return hashes of the keys that survive from ``revision``, and whether they cover all keys at that revision."""
+        config, binaries = self.member.known_config, self.member.binaries
+        if config is None or binaries is None:
+            raise RequorumError(f"{self.name} cannot be queried: its configuration or its etcdctl was not found")
+        return Endpoint(host=self.host, tools=binaries, config=config).call(live_keys.remnants, revision, hash_key)
+
+
+def compare(a: DbFile, b: DbFile | LiveDb, revision: int, method: Method) -> tuple[Comparison, ...]:
+    """Compare two dbs up to ``revision``, using one of these methods:
+
+    - ``digest``: compare all live keys. Both dbs must be files that still contain the revision.
+    - ``surviving-keys``: check that ``a`` has the keys that survive in ``b``, which may be compacted past the revision.
+    - ``fork-point``: check the surviving keys, and also look for keys that only ``a`` has. One damaged record is tolerated.
+
+    The first two methods return one comparison, or none if the dbs cannot be compared. ``fork-point`` returns the revision up
+    to which the dbs agree, followed by the difference if there is one. On failure, it returns a ``not-compared`` result.
+    """
+    failed: tuple[Comparison, ...] = ()
+    if method == "fork-point":
+        failed = (Comparison(kind="not-compared", what=NOT_COMPARED, stands=_values(a, b, _SAME, _SAME)),)
+    if not a.host.has_python:
+        return failed
+    try:
+        if method == "digest":
+            return _compare_digests(a, b, revision)
+        return _compare_keys(a, b, revision, find_fork=method == "fork-point") or failed
+    except (RequorumError, commands.ProgramError):
+        return failed
+
+
+def no_overlap(a: DbFile, b: DbFile, revision: int) -> Comparison:
+    """Return the result for a snapshot ``b`` that has too few records from ``revision`` or earlier to relate it to ``a``."""
+    return Comparison.records(revision, _values(a, b, "", NOTHING))
+
+
+def _compare_digests(a: DbFile, b: DbFile | LiveDb, revision: int) -> tuple[Comparison, ...]:
+    if isinstance(b, DbFile) and (b_digest := b.digest(revision)) and (a_digest := a.digest(revision)):
+        return (Comparison.records(revision, _values(a, b, a_digest, b_digest)),)
+    return ()
+
+
+def _compare_keys(a: DbFile, b: DbFile | LiveDb, revision: int, *, find_fork: bool) -> tuple[Comparison, ...]:
+    hash_key = secrets.token_hex(32)
+    hashes, complete = b.hash_keys(revision, hash_key)
+    if not hashes and not find_fork:
+        return ()
+    match = a.host.call(data_dir.matched, a.db.path, revision, hash_key, hashes, whole=complete and find_fork)
+    if match is None:
+        return ()
+    counts = _values(a, b, str(match.kept), str(match.kept + match.missing + match.alone))
+    if find_fork:
+        common_revision = revision if complete and match.one_history else max(match.revision, 1)
+        common = Comparison.records(common_revision, _values(a, b, _SAME, _SAME))
+        return (common,) if match.one_history else (common, Comparison.records(revision, counts))
+    if isinstance(b, DbFile) and b.lacks_checksum and 2 * match.kept < match.live:
+        return (no_overlap(a, b, revision),)
+    return (Comparison.records(revision if match.missing else match.revision, counts),)
+
+
+def _values(a: DbFile, b: DbFile | LiveDb, a_value: str, b_value: str) -> tuple[MemberValue, ...]:
+    return MemberValue(member=a.name, value=a_value), MemberValue(member=b.name, value=b_value)
