@@ -57,16 +57,16 @@ def merge(
     """
     merged = []
 
-    def where(name: str) -> tuple[Connection, str]:
+    def locate_wal(name: str) -> tuple[Connection, str]:
         member = _named(members, name)
         return connection_of(member), member.wal.wal_dir if member.wal else member.wal_dir
 
     for route in merge_plan.routes(members, without, forks):
         replay = None
         if in_full:
-            replay = _exact(route, members, where)
+            replay = _exact(route, members, locate_wal)
         else:
-            _expect(route, where)
+            _expect(route, locate_wal)
         merged.append(
             MergedLog(
                 follows=route.follows,

@@ -156,7 +156,7 @@ def _before_repair(wal: Log, read_wal: Callable[..., Log], keep_after: int) -> t
 
     1. The WAL before the repair, if it should be used instead: it has more entries, and no client has written since.
     2. Otherwise the truncated entries, if some were committed and the WAL has since diverged from them.
-    3. The state of the WAL's end. If nothing was appended, this is the state before the repair, which hides the damage.
+    3. The state of the WAL's end. If nothing was appended, this is the state before the repair hid the damage.
     """
     copies = waldir.broken_copies(wal.wal_dir)
     truncated = wal.brimful and not any(copy.startswith(wal.segments[-1].path) for copy in copies)
