@@ -1,1 +1,1 @@
-"""One journaled execution of a plan: resumable, and reversible until ``cleanup``."""
+"""Execute a plan as a journaled run, which can be resumed, or rolled back until ``cleanup``."""

@@ -1,8 +1,7 @@
-"""When a shutdown's time runs out, or a step fails with the battery draining: each host stops what it has, and
-waits for no other.
+"""Stop every host independently when a shutdown runs out of time, or a step fails while on battery power.
 
-No lock is checked and no journal written on the hosts, for one that hangs would hold up the rest. That is safe because it only
-stops what the run was about to stop.
+No locks are checked and no journals are written on the hosts, because a hung host would delay the others. This is safe
+because the run was about to stop the same processes anyway.
 """
 
 import contextlib
@@ -22,35 +21,46 @@ from requorum.run.support.context import folders_of
 
 
 def stop_everything(plan: Plan, connections: Connections, seconds: float) -> dict[str, str]:
-    """Returns the hosts on which something may still run after so many seconds, and why."""
+    """Stop Kubernetes and etcd within ``seconds``. Return the hosts where this may have failed, with the reasons."""
     deadline = time.monotonic() + seconds
 
     def stop(host: PlanHost) -> str:
         connection = connections[host.name]
-        writers = partial(power.stop_programs, connection, host, (*CONTROLLERS, *API_SERVERS, *KUBELETS))
-        members = [one for one in plan.members if one.host == host.name]
-        acts: list[tuple[str, Callable[[], object]]] = [
-            *(("etcd may still run", partial(_stop_etcd, connection, plan, one, seconds / 4)) for one in members),
-            ("Kubernetes may still run", writers),
-            *(("etcd may still run", partial(power.gate_restart, connection, plan, one, deadline)) for one in members),
+        stop_kubernetes = partial(power.stop_programs, connection, host, (*CONTROLLERS, *API_SERVERS, *KUBELETS))
+        members = [member for member in plan.members if member.host == host.name]
+        actions: list[tuple[str, Callable[[], object]]] = [
+            *(
+                ("etcd may still be running", partial(_stop_etcd, connection, plan, member, seconds / 4))
+                for member in members
+            ),
+            ("Kubernetes may still be running", stop_kubernetes),
+            *(
+                ("etcd may still be running", partial(power.gate_restart, connection, plan, member, deadline))
+                for member in members
+            ),
         ]
         if plan.power.hold and (host.services or host.pods):
-            acts.append(("Kubernetes is not fenced", partial(stop_services.fence, connection, host, plan.run)))
+            actions.append(("Kubernetes is not fenced", partial(stop_services.fence, connection, host, plan.run)))
         with contextlib.suppress(RequorumError, OSError):
-            call_with_timeout(writers, seconds / 4)
-        for what, act in acts:
+            call_with_timeout(stop_kubernetes, seconds / 4)
+        for consequence, action in actions:
             try:
-                call_with_timeout(act, deadline - time.monotonic())
+                call_with_timeout(action, deadline - time.monotonic())
             except (RequorumError, OSError) as err:
-                return f"{what}: {err}"
+                return f"{consequence}: {err}"
         return ""
 
-    return {host.name: why for host, why in zip(plan.hosts, parallel_map(stop, plan.hosts), strict=True) if why}
+    return {
+        host.name: reason for host, reason in zip(plan.hosts, parallel_map(stop, plan.hosts), strict=True) if reason
+    }
 
 
 def _stop_etcd(host: Connection, plan: Plan, member: PlanMember, seconds: float) -> None:
-    """systemd lets etcd's stop wait for a unit that hangs, and a leader waits for followers that are gone. Even a SIGKILL tears
-    nothing while the kernel lives on; a power cut may."""
+    """Stop a member's etcd, and signal the process directly if a normal stop takes longer than ``seconds``.
+
+    A normal stop can stall because systemd waits for a hung unit, or because a leader waits for stopped followers. Even
+    SIGKILL cannot cause a torn write while the kernel is running, but a power cut can.
+    """
     try:
         call_with_timeout(lambda: power.stop_member(host, plan, member), seconds)
     except TimeoutError:

@@ -1,6 +1,6 @@
-"""Carry a plan out: phase by phase, the steps of a phase at the same time, each journaled before and after.
+"""Execute a plan phase by phase, writing to the journal before and after each step.
 
-A phase ends at a barrier: when one of its steps fails, the others are let finish, and nothing of the next phase begins.
+The steps of a phase normally run in parallel. If one fails, the others finish, and the next phase does not start.
 """
 
 import contextlib
@@ -29,7 +29,7 @@ from requorum.run.steps.common import start, stop_services, verify
 from requorum.run.support.context import Context
 
 LOOKS = 3
-"""So many times a step is looked at again whose connection dropped: its outcome is unknown until then."""
+"""Maximum number of attempts at an action if the connection keeps dropping."""
 INTERRUPT_SECONDS = 0.2
 MAX_PARALLEL_STEPS = 40
 
@@ -38,21 +38,24 @@ T = TypeVar("T")
 
 
 class Progress(Protocol):
-    """Who is told how a run goes on."""
+    """A receiver of progress events from a run."""
 
     def phase(self, number: int, of: int, title: str) -> None:
-        """A phase begins."""
+        """Report the start of a phase."""
 
     def step(self, step: Step, state: str, detail: str) -> None:
-        """A step began, is done, or failed."""
+        """Report that a step has started, finished, failed or been undone."""
 
 
 def execute(context: Context, progress: Progress, until: str = "") -> Proof | None:
-    """Run all steps that are not done yet, or those up to the kind ``until``; returns the proof, if that is one of them. Raises
-    one RequorumError at the first barrier not passed."""
+    """Run the remaining steps, and return the cluster verification result, if there is one.
+
+    If ``until`` names a step kind, stop after that phase and return None. The first phase that fails raises a single
+    RequorumError.
+    """
     journal, number = context.journal, 0
     context = replace(context, data_moved=registry.data_moved(journal))
-    while number < len(context.plan.phases):  # the last look may put others in the place of those behind it
+    while number < len(context.plan.phases):  # the re-survey may replace the phases after it
         phase = context.plan.phases[number]
         number += 1
         steps = [step for step in phase.steps if _wanted(step, context)]
@@ -69,8 +72,8 @@ def execute(context: Context, progress: Progress, until: str = "") -> Proof | No
             raise _stopped(context, phase, failures)
         if phase.steps[0].kind == "lock":
             journal.reserve()
-            for host, why in context.leaving.items():
-                journal.write(journals.LEFT_OUT, host=host, why=why)
+            for host, reason in context.leaving.items():
+                journal.write(journals.LEFT_OUT, host=host, why=reason)
         if phase.steps[0].kind == until:
             return None
     journal.write(journals.FINISHED)
@@ -79,7 +82,7 @@ def execute(context: Context, progress: Progress, until: str = "") -> Proof | No
 
 @contextlib.contextmanager
 def _interruptible(context: Context) -> Iterator[None]:
-    """While the block runs, answer an interrupt by ending the programs that the run waits for, here and on the hosts.
+    """While the block runs, handle an interrupt by terminating the run's local and remote subprocesses.
 
     This is safe because every step can be killed at any point and repeated.
     """
@@ -87,7 +90,7 @@ def _interruptible(context: Context) -> Iterator[None]:
 
     def watch() -> None:
         while not finished.wait(INTERRUPT_SECONDS):
-            # After the deadline, the running programs belong to the emergency stop.
+            # After the deadline, any subprocesses belong to the emergency stop.
             if context.interrupted() and time.monotonic() < context.deadline:
                 parallel_map(partial(_end_programs, context), context.members)
 
@@ -105,13 +108,13 @@ def _end_programs(context: Context, member: PlanMember) -> None:
 
 
 def interruption(journal: Journal) -> StoppedMidway:
-    """What a Ctrl-C comes to."""
+    """Return the error for a run that was interrupted with Ctrl-C."""
     return StoppedMidway("interrupted", changed=engine_hints.changed(journal), hint=engine_hints.hint(journal))
 
 
 def _wanted(step: Step, context: Context) -> bool:
-    """Whether a step is to be done: it is not yet, or it is done again in a run that is resumed."""
-    again = registry.of(step).again
+    """Return whether a step must run, either because it has not completed or because a resume repeats it."""
+    repeat = registry.of(step).again
     if host_of(context.plan, step) in context.journal.left_out:
         return False
     if step.kind == "look again" and staging.outlives_builder(context.journal, context.journal.left_out):
@@ -119,13 +122,13 @@ def _wanted(step: Step, context: Context) -> bool:
     return (
         step.id not in context.journal.done
         or staging.is_stale(context.journal, step)
-        or again == "always"
-        or (again == "until data is moved" and not context.data_moved)
+        or repeat == "always"
+        or (repeat == "until data is moved" and not context.data_moved)
     )
 
 
 def _phase(context: Context, steps: list[Step], progress: Progress) -> list[tuple[Step, Exception]]:
-    """Run the steps of one phase, wait for all that began, and return the failures in the order of their occurrence."""
+    """Run the steps of one phase, wait for all started steps, and return the failures in the order they occurred."""
     failures: list[tuple[Step, Exception]] = []
     journal_lock, progress_lock = threading.Lock(), threading.Lock()
 
@@ -134,18 +137,18 @@ def _phase(context: Context, steps: list[Step], progress: Progress) -> list[tupl
             progress.step(step, state, detail)
 
     def run(step: Step) -> None:
-        kind, target = registry.of(step), target_of(context.plan, step)
-        report(step, "begins", kind.waits)
+        step_type, target = registry.of(step), target_of(context.plan, step)
+        report(step, "begins", step_type.waits)
         try:
             _again(context, partial(_check_locks, context, step))
             with journal_lock:
                 _write(context, journals.BEGIN, step)
-            result = msgspec.to_builtins(_again(context, partial(kind.do, context, target)))
+            result = msgspec.to_builtins(_again(context, partial(step_type.do, context, target)))
             with journal_lock:
                 _write(context, journals.DONE, step, result=result)
         except (RequorumError, OSError) as err:
             failures.append((step, err))
-            # The disk may be full or the host gone. The journal then still shows that the step began.
+            # The disk may be full or the host unreachable. The journal still shows that the step started.
             with contextlib.suppress(OSError, RequorumError), journal_lock:
                 code = err.code if isinstance(err, RequorumError) else RequorumError.default_code
                 _write(context, journals.FAILED, step, why=str(err), code=code)
@@ -153,17 +156,17 @@ def _phase(context: Context, steps: list[Step], progress: Progress) -> list[tupl
             return
         report(step, "done", "")
 
-    kind = registry.of(steps[0])
-    spacing = start.APART if kind.spaced and configuration.apart(context.plan) else 0
+    step_type = registry.of(steps[0])
+    spacing = start.APART if step_type.spaced and configuration.apart(context.plan) else 0
 
     def run_spaced(position: int) -> None:
         time.sleep(position * spacing)
         run(steps[position])
 
-    if kind.asks:  # only on the main thread does Ctrl-C reach a prompt
+    if step_type.asks:  # Ctrl-C reaches a prompt only on the main thread
         for step in steps:
             run(step)
-    elif kind.in_turn:
+    elif step_type.in_turn:
         for step in steps:
             parallel_map(run, [step])  # in a thread, so that Ctrl-C cannot cut a journal write short
             if failures:
@@ -174,125 +177,143 @@ def _phase(context: Context, steps: list[Step], progress: Progress) -> list[tupl
 
 
 def _keep_stopped(context: Context, phase: Phase) -> list[tuple[Step, Exception]]:
-    """While data is moved nothing may write to etcd: what was stopped for that is looked at again, because a person or a tool may
-    have brought it back. From the first start on kubelet may run. Returns the steps that would not do so again, and why."""
-    begun = context.begun()
-    if not registry.of(phase.steps[0]).moves_data or any(step.kind == "start" for step in begun):
+    """Before a phase that moves data, stop any Kubernetes services that a person or tool has restarted.
+
+    Nothing may write to etcd while data is being moved. The check is skipped once a member has been started, because
+    kubelet is allowed to run from then on. Return the steps that could not be reapplied, with their errors.
+    """
+    begun_steps = context.begun()
+    if not registry.of(phase.steps[0]).moves_data or any(step.kind == "start" for step in begun_steps):
         return []
 
-    def fault(step: Step) -> Exception | None:
+    def stop_again(step: Step) -> Exception | None:
         try:
             _again(context, partial(stop_services.keep_stopped, context, context.plan.host(step.host)))
         except (RequorumError, OSError) as err:
             return err
         return None
 
-    stopped = [step for step in begun if step.kind == "stop services" and step.host not in context.journal.left_out]
-    return [(step, err) for step, err in zip(stopped, parallel_map(fault, stopped), strict=True) if err]
+    stopped = [
+        step for step in begun_steps if step.kind == "stop services" and step.host not in context.journal.left_out
+    ]
+    return [(step, err) for step, err in zip(stopped, parallel_map(stop_again, stopped), strict=True) if err]
 
 
 def _check_locks(context: Context, step: Step) -> None:
-    """Refuse to act once somebody else has taken over what the step acts on."""
+    """Raise Locked if another process has taken over the lock of a member that the step affects."""
     if registry.of(step).unlocked:
         return
     members = [context.plan.member(step.member)] if step.member else context.members
     parallel_map(lambda member: lock.check(context.host(member), member, context.plan.run), members)
 
 
-def _again(context: Context, act: Callable[[], T]) -> T:
-    """Act on a host. Where the connection drops, nobody knows how far it came: every step looks at the disk and does what
-    is left (and a line that stands twice in a journal says nothing new), so it is called again, once the host answers and
-    what was under way there has ended."""
-    for look in range(1, LOOKS + 1):
+def _again(context: Context, action: Callable[[], T]) -> T:
+    """Call ``action``, and retry if the connection to a host drops.
+
+    A dropped connection leaves the outcome unknown. Retrying is safe because every step inspects the disk and does only
+    the remaining work, and duplicate journal lines are harmless. The retry runs once the host responds and the previous
+    call has ended there.
+    """
+    for attempt in range(1, LOOKS + 1):
         try:
-            return act()
+            return action()
         except Lost:
-            if look == LOOKS or context.interrupted():
+            if attempt == LOOKS or context.interrupted():
                 raise
-            time.sleep(look)
+            time.sleep(attempt)
     raise AssertionError
 
 
-def _write(context: Context, event: str, step: Step, **more: Any) -> None:
-    _again(context, partial(context.journal.write, event, step.id, step.member, here_only=step.kind == "lock", **more))
+def _write(context: Context, event: str, step: Step, **fields: Any) -> None:
+    _again(
+        context, partial(context.journal.write, event, step.id, step.member, here_only=step.kind == "lock", **fields)
+    )
 
 
 def _stopped(context: Context, phase: Phase, failures: list[tuple[Step, Exception]]) -> RequorumError:
-    """One error for a phase that did not pass: what happened where, what is and is not changed, how to go on."""
-    journal, first = context.journal, failures[0][1]
-    sick, explained = (
+    """Combine the failures of a phase into one error that says what failed, what changed and how to continue."""
+    journal, first_error = context.journal, failures[0][1]
+    failed_hosts, explained = (
         engine_hints.sick_hosts(journal.plan, failures),
-        isinstance(first, (Refused, StoppedMidway, Locked)),
+        isinstance(first_error, (Refused, StoppedMidway, Locked)),
     )
-    silent = {} if explained else _silent_hosts(context, sick)
-    gone = [*sick, *silent]
+    unreachable = {} if explained else _silent_hosts(context, failed_hosts)
+    unavailable = [*failed_hosts, *unreachable]
     if phase.steps[0].kind == "lock":
         _release_own(context)
-        if not engine_hints.has_changed(journal) or isinstance(first, Locked):
-            return _not_locked(context, *failures[0], gone, silent)
-    if isinstance(first, (Refused, StoppedMidway, Locked)):
-        return first
-    what = "; ".join(
+        if not engine_hints.has_changed(journal) or isinstance(first_error, Locked):
+            return _not_locked(context, *failures[0], unavailable, unreachable)
+    if isinstance(first_error, (Refused, StoppedMidway, Locked)):
+        return first_error
+    details = "; ".join(
         f"{step.who or 'the cluster'}: {text_of(err).removeprefix(f'{step.who}: ')}" for step, err in failures
     )
-    what = "; ".join([what, *silent.values()])
+    details = "; ".join([details, *unreachable.values()])
     hints = dict.fromkeys(err.hint for _, err in failures if isinstance(err, RequorumError) and err.hint)
     return StoppedMidway(
-        f"stopped in '{phase.title}': {what}",
-        changed=f"{engine_hints.changed(journal)}\nWhat is left, by hand: {_rest(journal)}",
+        f"the run stopped at '{phase.title}': {details}",
+        changed=f"{engine_hints.changed(journal)}\nRunbook for the remaining steps: {_rest(journal)}",
         hint="; ".join(
-            [*hints, engine_hints.hint(journal, gone, engine_hints.unwritable_hosts(journal.plan, failures))]
+            [*hints, engine_hints.hint(journal, unavailable, engine_hints.unwritable_hosts(journal.plan, failures))]
         ),
     )
 
 
 def _silent_hosts(context: Context, known: Sequence[str]) -> dict[str, str]:
-    """Return the other hosts that do not answer, and why. A step can fail because of a host that it never called."""
+    """Return the unreachable hosts that are not already in ``known``, with the reasons.
 
-    def why(name: str) -> str:
+    A step can fail because of a host that it never contacted.
+    """
+
+    def probe(name: str) -> str:
         try:
             context.connections[name].call(net.clock)
         except Unreachable as err:
             return err.message
         except (RequorumError, OSError):
-            pass  # it answers, which is all that is asked here
+            pass  # the host responded, so it is reachable
         return ""
 
     if context.plan.power.force:
         return {}  # a forced shutdown has no time for this
     hosts = dict.fromkeys([*(member.host for member in context.members), *(host.name for host in context.plan.hosts)])
     names = [name for name in hosts if name not in known and name not in context.journal.left_out]
-    return {name: reason for name, reason in zip(names, parallel_map(why, names), strict=True) if reason}
+    return {name: reason for name, reason in zip(names, parallel_map(probe, names), strict=True) if reason}
 
 
 def _rest(journal: Journal) -> str:
-    """The path of a file with the steps that are left; the steps themselves where no file can be written."""
+    """Save the remaining steps as a runbook, and return its location for display, or its text if saving fails."""
     path, text = journal.folder / "runbook.txt", "\n".join(runbook.rest_as_text(journal.plan, tuple(journal.done)))
-    shown = "".join(char if char.isprintable() or char == "\n" else "\ufffd" for char in text)  # cat would obey a host
+    # Hosts supply some of the text, and `cat` would pass their escape sequences to the terminal.
+    sanitized = "".join(char if char.isprintable() or char == "\n" else "\ufffd" for char in text)
     try:
-        files.write_durably(path, f"{shown}\n".encode())
+        files.write_durably(path, f"{sanitized}\n".encode())
     except OSError:
         return f"\n{text}"
-    return f"{path} (resume --runbook prints it)"
+    return f"{path} (also printed by `resume --runbook`)"
 
 
-def _not_locked(context: Context, step: Step, err: Exception, gone: list[str], silent: dict[str, str]) -> RequorumError:
-    """Why a run that has changed nothing yet cannot begin, or go on."""
+def _not_locked(
+    context: Context, step: Step, err: Exception, unavailable: list[str], unreachable: dict[str, str]
+) -> RequorumError:
+    """Return the error for a run that could not lock its members."""
     if isinstance(err, Unreachable):
-        way_out = (
-            engine_hints.hint_unbegun(context.plan, gone) if context.fresh else engine_hints.hint(context.journal, gone)
+        next_step = (
+            engine_hints.hint_unbegun(context.plan, unavailable)
+            if context.fresh
+            else engine_hints.hint(context.journal, unavailable)
         )
-        hint = "; ".join(part for part in (err.hint, way_out) if part)
+        hint = "; ".join(part for part in (err.hint, next_step) if part)
         return Unreachable(
-            "; ".join([err.message, *silent.values()]), changed=err.changed or "nothing was changed", hint=hint
+            "; ".join([err.message, *unreachable.values()]), changed=err.changed or "nothing was changed", hint=hint
         )
     if isinstance(err, RequorumError):
         return err
-    writable = "its folder must be writable by this user, and have room"
+    writable = "make sure that the member's work directory is writable by this user and has free space"
     host = [host_of(context.plan, step)]
-    way_out = "" if context.fresh else f"; {engine_hints.hint(context.journal, host, host)}"
+    next_step = "" if context.fresh else f"; {engine_hints.hint(context.journal, host, host)}"
     return RequorumError(
-        f"{step.who} could not be locked: {text_of(err)}", changed="nothing was changed", hint=f"{writable}{way_out}"
+        f"{step.who} could not be locked: {text_of(err)}", changed="nothing was changed", hint=f"{writable}{next_step}"
     )
 
 
@@ -305,10 +326,10 @@ def text_of(err: Exception) -> str:
 
 
 def _release_own(context: Context) -> None:
-    """Give back the locks of a run that could not lock all its members."""
+    """Release the locks and remove the directories of a new run that could not lock all its members."""
     if context.fresh and context.journal.begun <= {step.id for step in context.plan.phases[0].steps}:
         for member in context.plan.members:
             with contextlib.suppress(RequorumError, OSError):
                 lock.release(context.host(member), member, context.plan.run)
                 context.host(member).call(files.remove_made, context.work(member))
-        files.remove_made(context.journal.folder)  # nothing was done: there is nothing to resume
+        files.remove_made(context.journal.folder)  # nothing was done, so there is nothing to resume

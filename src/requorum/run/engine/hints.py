@@ -1,4 +1,4 @@
-"""What to type next: every state of a run has a command that leads out of it, whatever has failed since."""
+"""Suggest the next command for a run. Every state has a command that works, whatever has failed."""
 
 import errno
 from collections.abc import Collection, Sequence
@@ -17,8 +17,11 @@ UNWRITABLE = (errno.EROFS, errno.ENOSPC, errno.EDQUOT, errno.EIO)
 
 
 def sick_hosts(plan: Plan, failures: Sequence[tuple[Step, Exception]]) -> list[str]:
-    """The hosts that are why steps failed, not what was to be done there: they cannot be reached, perhaps for a step on another
-    host, their disk cannot be written to, or their etcd is what quorum lacks."""
+    """Return the hosts whose outage caused these step failures.
+
+    A host counts if it is unreachable (even if the step targeted another host), its disk is not writable, or its etcd
+    is down and needed for quorum.
+    """
     hosts = (host for step, err in failures for host in _sick(plan, step, err))
     return [host for host in dict.fromkeys(hosts) if host]
 
@@ -32,130 +35,165 @@ def _sick(plan: Plan, step: Step, err: Exception) -> tuple[str, ...]:
 
 
 def unwritable_hosts(plan: Plan, failures: Sequence[tuple[Step, Exception]]) -> list[str]:
-    """Those of the sick hosts that answer: only their disks cannot be written to."""
+    """Return the hosts that respond, but on which a step failed because the disk is not writable."""
     return [host_of(plan, step) for step, err in failures if isinstance(err, OSError) and err.errno in UNWRITABLE]
 
 
 def has_changed(journal: Journal) -> bool:
-    """Whether a run has done more than to lock its members, and it was not taken back."""
-    begun = [step for phase in journal.plan.phases for step in phase.steps if step.id in journal.begun]
-    return journal.state != journals.ROLLED_BACK and any(step.kind != "lock" for step in begun)
+    """Return whether a run has gone beyond locking its members and has not been rolled back."""
+    begun_steps = [step for phase in journal.plan.phases for step in phase.steps if step.id in journal.begun]
+    return journal.state != journals.ROLLED_BACK and any(step.kind != "lock" for step in begun_steps)
 
 
 def changed(journal: Journal) -> str:
-    """What is and is not changed where a run stands."""
+    """Describe what a run has changed so far, for the ``changed`` line of an error."""
     if journal.plan.switches:
         done = [
             phase.title for phase in journal.plan.phases[1:] if all(step.id in journal.done for step in phase.steps)
         ]
-        settling = any(
+        quiesce_started = any(
             step.kind == "settle" and step.id in journal.begun for phase in journal.plan.phases for step in phase.steps
         )
-        shut = (
-            "; an etcd that still runs may be closed to other machines (ip rule del pref 7 opens it)"
-            if settling
+        blocked_note = (
+            (
+                "; remote clients may still be blocked from any running etcd (run `ip rule del pref 7` on its host "
+                "to unblock them)"
+            )
+            if quiesce_started
             else ""
         )
-        return f"no member's data was changed; done so far: {'; '.join(done) or 'nothing'}{shut}"
+        return f"no member's data was changed; completed steps: {'; '.join(done) or 'none'}{blocked_note}"
     if journal.state == journals.ROLLING_BACK:
-        return "nothing is lost: old and new data are both kept"
+        return "nothing is lost: both the old and the new data are kept"
     if journal.state == journals.FINISHED:
-        return "the run stays finished; the old data is kept"
+        return "the run is still marked as finished; the old data is kept"
     if journal.plan.lost:
-        begun = {step.kind for phase in journal.plan.phases for step in phase.steps if step.id in journal.begun}
-        state = "may be removed already" if "remove member" in begun else "is still a member"
+        begun_kinds = {step.kind for phase in journal.plan.phases for step in phase.steps if step.id in journal.begun}
+        state = "may already have been removed" if "remove member" in begun_kinds else "is still a member"
         return f"no member's data was changed; {journal.plan.lost} {state}"
     moved = registry.data_moved(journal)
-    data = "data was set aside, nothing of it is lost" if moved else "no member's data was changed"
+    data = "the old data was set aside and none of it is lost" if moved else "no member's data was changed"
     fences = [step for phase in journal.plan.phases for step in phase.steps if step.kind == "fence"]
     if not any(step.id in journal.begun for step in fences):
         return f"{data}; this run has not fenced etcd yet"
-    return f"{data}; etcd is fenced where it was not started"
+    return f"{data}; etcd is fenced on the members that were not started"
 
 
 def why_not_without(journal: Journal, hosts: Collection[str]) -> str:
-    """Why a run cannot go on without some hosts; empty where it can."""
+    """Return the reason why a run cannot continue without ``hosts``, or an empty string if it can."""
     plan, moved = journal.plan, registry.data_moved(journal)
-    begun = [step for phase in plan.phases for step in phase.steps if step.id in journal.begun]
+    begun_steps = [step for phase in plan.phases for step in phase.steps if step.id in journal.begun]
     if not moved and staging.lacks_record(journal, hosts):
-        return "the source was built there, and only that host and the machine that began the run know what was built"
-    led = any(step.kind in ("wait for a leader", "promote") and step.id in journal.done for step in begun)
-    # Nobody may know how a promotion ended: whoever goes on without the new member finds out.
-    led = led or any(step.kind == "promote" and plan.replaced.host in hosts for step in begun)
-    return refusal(plan, hosts, moved=moved, led=led)
+        return (
+            "only the host that built the source and the machine that started the run have a record of what was built"
+        )
+    had_leader = any(step.kind in ("wait for a leader", "promote") and step.id in journal.done for step in begun_steps)
+    # The outcome of a promotion may be unknown. Resuming without the new member will determine it.
+    had_leader = had_leader or any(step.kind == "promote" and plan.replaced.host in hosts for step in begun_steps)
+    return refusal(plan, hosts, moved=moved, led=had_leader)
 
 
 def hint_votes(journal: Journal, gone: Collection[str] = ()) -> str:
-    """What to type where a new member votes, so that there is nothing to go back to."""
-    on = f"requorum resume {journal.plan.run}"
+    """Return the hint for a replacement that cannot be rolled back because the new member is already a voter."""
+    resume = f"requorum resume {journal.plan.run}"
     if not gone:
-        return f"{on} goes on"
-    once = f"once {', '.join(gone)} {'is' if len(gone) == 1 else 'are'} well again: {on}"
+        return f"run `{resume}` to continue"
+    resume_later = f"once {', '.join(gone)} {'is' if len(gone) == 1 else 'are'} working again, run `{resume}`"
     if why_not_without(journal, gone):
-        return once
-    return f"{once}; else {on}{''.join(f' --without {quote(host)}' for host in gone)} goes on with the others"
+        return resume_later
+    flags = "".join(f" --without {quote(host)}" for host in gone)
+    return f"{resume_later}; otherwise, run `{resume}{flags}` to continue with the other hosts"
 
 
 def hint_unbegun(plan: Plan, gone: Collection[str]) -> str:
-    """What to type where hosts went before anything was changed, and their run with them; empty where the others are too few."""
-    off = "".join(f" --powered-off {quote(host)}" for host in gone)
-    are = "is" if len(gone) == 1 else "are"
+    """Return the hint for a run that was discarded because hosts became unavailable before anything was changed.
+
+    The hint is empty if too few hosts remain for a recovery.
+    """
+    flags = "".join(f" --powered-off {quote(host)}" for host in gone)
+    verb = "is" if len(gone) == 1 else "are"
     if plan.kind == "replace member" or plan.switches:
-        again = f"once {', '.join(gone)} {are} back, rerun this command"
+        rerun = f"once {', '.join(gone)} {verb} back, rerun this command"
         enough = not refusal(plan, gone, moved=False, led=False)
-        return f"{again}; to go on with the others, add{off}" if enough else again
+        return f"{rerun}; to continue with the other hosts, add `{flags.lstrip()}`" if enough else rerun
     if refusal(plan, gone, moved=False, led=False):
         return ""
-    return f"if {', '.join(gone)} {are} certainly off: requorum recover{off} goes on with the others"
+    return (
+        f"if you are sure that {', '.join(gone)} {verb} powered off, run `requorum recover{flags}` to continue with "
+        "the other hosts"
+    )
 
 
 def hint(journal: Journal, gone: Collection[str] = (), unwritable: Collection[str] = ()) -> str:
-    """The commands that work now, where some hosts are ``gone``; those of them that are ``unwritable`` answer all the same."""
+    """Return a hint that lists the commands that work in the run's current state.
+
+    ``unavailable`` lists the hosts that have failed. ``unwritable`` is the subset that responds but cannot write to
+    disk.
+    """
     run, names = journal.plan.run, ", ".join(gone)
     hooks_left = journal.state == journals.FINISHED and not journal.successor and hooks_journal.pending(journal)
-    hooks = f"requorum hooks {run} runs the hooks that have not succeeded from this machine; " if hooks_left else ""
+    hooks = (
+        f"use `requorum hooks {run}` to run the hooks that have not yet succeeded from this machine; "
+        if hooks_left
+        else ""
+    )
     if journal.plan.switches:
         return hooks + _hint_power(journal, gone)
     if journal.state == journals.ROLLING_BACK:
-        return f"requorum rollback {run} goes on"
+        return f"run `requorum rollback {run}` to continue the rollback"
     if journal.state == journals.FINISHED:
-        return f"{hooks}requorum rollback {run} puts everything back, requorum cleanup {run} removes the old data"
+        return (
+            f"{hooks}run `requorum rollback {run}` to undo all changes, or `requorum cleanup {run}` to delete the "
+            "old data"
+        )
     if journal.state == journals.ROLLED_BACK and journal.discarded:
         return (
-            f"its rollback set newer data aside: requorum rollback {run} --undo brings that back, requorum recover begins a "
-            f"new run without it"
+            f"the rollback set newer data aside; run `requorum rollback {run} --undo` to restore that data, or "
+            "`requorum recover` to start a new recovery without it"
         )
     if journal.state == journals.ROLLED_BACK:
-        return f"requorum recover begins a new run, requorum cleanup {run} removes what this one kept"
+        return (
+            f"run `requorum recover` to start a new recovery, or `requorum cleanup {run}` to delete the data that "
+            "this run kept"
+        )
     if any(step.kind == "promote" and step.id in journal.done for phase in journal.plan.phases for step in phase.steps):
         return hint_votes(journal, gone)
-    on, off = f"requorum resume {run}", f"requorum rollback {run}"
+    resume, rollback = f"requorum resume {run}", f"requorum rollback {run}"
     if not gone:
-        return f"{on} goes on, {off} puts everything back"
-    once = f"once {names} {'is' if len(gone) == 1 else 'are'} well again: {on}"
-    left = [member for member in journal.plan.members if member.host not in gone]
-    if not left:
-        return f"{once} goes on, {off} puts everything back"
-    back = f"{off} puts back what can be put back now, and the rest when it is typed again"
-    # A new recovery can still read a disk that is only unwritable, so it loses less than this run would without it.
+        return f"run `{resume}` to continue, or `{rollback}` to undo all changes"
+    resume_later = f"once {names} {'is' if len(gone) == 1 else 'are'} working again, run `{resume}`"
+    remaining = [member for member in journal.plan.members if member.host not in gone]
+    if not remaining:
+        return f"{resume_later} to continue, or `{rollback}` to undo all changes"
+    partial_rollback = f"`{rollback}` to roll back the available hosts (rerun it later for the rest)"
+    # A new recovery can still read an unwritable disk, so it loses less than resuming without that host.
     source_readable = staging.builds_on(journal, unwritable) and not registry.data_moved(journal)
     if not why_not_without(journal, gone) and not source_readable:
-        without = "".join(f" --without {quote(host)}" for host in gone)
-        return f"{once}; else {on}{without} goes on with the others, or {back}"
+        flags = "".join(f" --without {quote(host)}" for host in gone)
+        return (
+            f"{resume_later}; otherwise, run `{resume}{flags}` to continue with the other hosts, or {partial_rollback}"
+        )
     quorum_holds = journal.plan.kind == "replace member" and (
         unwritable or (journal.plan.adds_member and journal.plan.replaced.host in gone)
     )
-    if len(left) * 2 > len(journal.plan.members) and not quorum_holds:
+    if len(remaining) * 2 > len(journal.plan.members) and not quorum_holds:
         flags = "".join(f" --{'without' if host in unwritable else 'powered-off'} {quote(host)}" for host in gone)
-        return f"{once}; else {back}, and requorum recover{flags} then begins anew with the others"
-    return f"{once}; else {back}"
+        return (
+            f"{resume_later}; otherwise, run {partial_rollback}, "
+            f"then `requorum recover{flags}` to start over with the available hosts"
+        )
+    return f"{resume_later}; otherwise, run {partial_rollback}"
 
 
-def _hint_power(journal: Journal, gone: Collection[str]) -> str:
+def _hint_power(journal: Journal, unavailable: Collection[str]) -> str:
     run = journal.plan.run
     if journal.state:
-        return "requorum startup switches everything on, requorum shutdown off (with --poweroff the machines, too)"
-    others = f" ({' '.join(f'--without {quote(host)}' for host in gone)}: with the others)" if gone else ""
+        return (
+            "run `requorum startup` to start the cluster, or `requorum shutdown` to stop it (add --poweroff to "
+            "power off the machines too)"
+        )
+    flags = " ".join(f"--without {quote(host)}" for host in unavailable)
+    skip_note = f" (add `{flags}` to use only the other hosts)" if unavailable else ""
     if journal.plan.kind == "startup":
-        return f"requorum resume {run} judges the disks again, and goes on{others}"
-    return f"requorum resume {run} goes on{others}, requorum rollback {run} switches everything back on"
+        return f"run `requorum resume {run}` to recheck the disks and continue{skip_note}"
+    return f"run `requorum resume {run}` to continue{skip_note}, or `requorum rollback {run}` to start everything again"

@@ -1,7 +1,8 @@
-"""Find data that a run keeps and the cluster may lack. Deleting it could lose writes permanently.
+"""Find data that a run has kept and the cluster may lack. Deleting such data could lose writes permanently.
 
-Revisions are comparable only within one timeline. So kept data counts as contained in the cluster only if each run since then
-kept that timeline at least as far, and the last of them started the cluster that is there now.
+Revisions are comparable only within one timeline. The cluster therefore counts as containing the kept data only if
+every later run preserved that timeline up to the data's revision, and the last of those runs started the current
+cluster.
 """
 
 from collections.abc import Sequence
@@ -28,7 +29,13 @@ _DROPPED = ("divergent-writes-lost", "source-chosen-undecided", "v2-keys-dropped
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class NewerData:
-    """Data that the cluster lacks, or may lack. ``why`` explains the ``cause`` to people; ``writes`` is None if not counted."""
+    """Data kept by a run that the cluster lacks or may lack.
+
+    - ``cause``: the machine-readable reason.
+    - ``why``: the human-readable reason.
+    - ``locations``: where the data is kept.
+    - ``writes``: the number of missing writes, or None if they were not counted.
+    """
 
     cause: Cause
     why: str
@@ -49,7 +56,7 @@ def kept_data(context: Context) -> tuple[Location, ...]:
 
 
 def find(context: Context, current: Sequence[Holding], later: Sequence[LaterRun]) -> NewerData | None:
-    """Return the kept data that the cluster may lack, or None if there is none. ``current`` is what the members hold now."""
+    """Return the run's kept data that the cluster may lack, or None. ``current`` describes the members' current data."""
     journal, plan, kept = context.journal, context.plan, kept_data(context)
     if not kept:
         return None
@@ -62,13 +69,16 @@ def find(context: Context, current: Sequence[Holding], later: Sequence[LaterRun]
     if any(member.host not in journal.absent for member in rollback.open_members(journal)) and (
         journal.state != journals.ROLLED_BACK
     ):
-        why = "the run was superseded before it had finished or been rolled back"
-        return NewerData(cause="undetermined", why=why, locations=kept)
+        reason = "the run was superseded before it had finished or been rolled back"
+        return NewerData(cause="undetermined", why=reason, locations=kept)
     return _rolled_back(context, kept, current, later)
 
 
 def brought_back_by(run: str, revision: int, current: Sequence[Holding], later: Sequence[LaterRun]) -> str:
-    """Return the run through which the cluster holds the rolled-back data of ``run`` up to ``revision``, or an empty string."""
+    """Return the later run that restored the data set aside by the rollback of ``run``.
+
+    Return an empty string unless the current cluster contains that data up to ``revision``.
+    """
     for restore in later:
         if restore.restores == run and 0 < revision <= restore.kept:
             cluster_id = _follow(restore.after, revision, later)
@@ -81,20 +91,21 @@ def _rolled_back(
     context: Context, kept: tuple[Location, ...], current: Sequence[Holding], later: Sequence[LaterRun]
 ) -> NewerData | None:
     plan, members = context.plan, data_extent.reachable(context)
-    aside = data_extent.kept(context, data_extent.ROLLED_BACK, members) if writes.may_have_served(context) else []
-    counted = writes.set_aside(context, writes.first_revision(context), aside)
+    set_aside = data_extent.kept(context, data_extent.ROLLED_BACK, members) if writes.may_have_served(context) else []
+    counted = writes.set_aside(context, writes.first_revision(context), set_aside)
     if counted.writes:
-        newest = max(aside, key=lambda held: (held.revision, held.whole))
+        newest = max(set_aside, key=lambda extent: (extent.revision, extent.whole))
         if newest.whole and brought_back_by(plan.run, newest.revision, current, later):
             return None
-        where = data_extent.locations(context, (data_extent.ROLLED_BACK,), members)
+        locations = data_extent.locations(context, (data_extent.ROLLED_BACK,), members)
         if counted.writes == writes.UNKNOWN:
-            why = "its rollback took this data out of service, and the writes in it cannot be counted"
-            return NewerData(cause="undetermined", why=why, locations=where)
-        why = f"its rollback took {counted} out of service"
-        return NewerData(cause="rolled-back-writes", why=why, locations=where, writes=counted.writes)
-    # Nothing was written, so the kept data is a copy of the old data or of a backup. It matters only once that is gone.
-    if not plan.cluster_id or (not later and any(held.cluster_id == plan.cluster_id for held in current)):
+            reason = "the rollback took this data out of service, and the writes in it cannot be counted"
+            return NewerData(cause="undetermined", why=reason, locations=locations)
+        reason = f"the rollback took {counted} out of service"
+        return NewerData(cause="rolled-back-writes", why=reason, locations=locations, writes=counted.writes)
+    # Nothing was written, so the kept data is a copy of the old data or a backup. It matters only if the original is
+    # gone.
+    if not plan.cluster_id or (not later and any(extent.cluster_id == plan.cluster_id for extent in current)):
         return None
     return _lacking(kept, plan.cluster_id, writes.source_revision(context.journal), current, later)
 
@@ -105,52 +116,63 @@ def _not_recovered(context: Context) -> NewerData | None:
     old = data_extent.locations(context, ("old", "copy"), data_extent.reachable(context))
     dropped = stage.audit_of(context.journal).differ or any(reason.code in _DROPPED for reason in reasons_of(plan))
     if old and (plan.loss_at_most > 0 or dropped):
-        why = "the old data may hold writes that the recovery did not keep"
-        return NewerData(cause="not-recovered", why=why, locations=old)
+        reason = "the old data may contain writes that the recovery did not preserve"
+        return NewerData(cause="not-recovered", why=reason, locations=old)
     if old and plan.loss_at_most < 0:
-        why = "the recovery could not prove that it kept every write of the old data"
-        return NewerData(cause="undetermined", why=f"{why} ({plan.unproven})" if plan.unproven else why, locations=old)
+        reason = "the recovery could not prove that it preserved every write in the old data"
+        return NewerData(
+            cause="undetermined", why=f"{reason} ({plan.unproven})" if plan.unproven else reason, locations=old
+        )
     return None
 
 
 def _lacking(
     kept: tuple[Location, ...], cluster_id: int, revision: int, current: Sequence[Holding], later: Sequence[LaterRun]
 ) -> NewerData | None:
-    """Return ``kept``, which goes up to ``revision`` in the cluster ``cluster_id``, unless the cluster now contains that."""
-    now = data_extent.leading_id(current)
-    reached = _reached(now, current)
+    """Report the ``kept`` data as possibly newer, or return None if the current cluster contains it.
+
+    The kept data belongs to cluster ``cluster_id`` and ends at ``revision``.
+    """
+    current_id = data_extent.leading_id(current)
+    reached = _reached(current_id, current)
     if not revision:
-        why = "its revision cannot be read"
+        reason = "the revision of the kept data cannot be read"
     elif not reached:
-        why = "no member serves or has a readable db and WAL, so this may be the only usable copy"
-    elif _follow(cluster_id, revision, later) != now:
-        since = f"run {later[0].run}" if later else "a restore that left no record"
-        why = f"the cluster's data has been replaced since, by {since}, and nothing proves that it still includes this"
+        reason = "no member is serving or has a readable db and WAL, so the kept data may be the only usable copy"
+    elif _follow(cluster_id, revision, later) != current_id:
+        replaced_by = f"run {later[0].run}" if later else "a restore that left no record"
+        reason = (
+            f"the cluster's data was later replaced by {replaced_by}, and there is no proof that it still includes the "
+            "kept data"
+        )
     elif reached < revision:
-        why = f"it goes up to revision {revision}, and the cluster is at revision {reached}"
-        return NewerData(cause="cluster-behind", why=why, locations=kept)
+        reason = f"the kept data reaches revision {revision}, but the cluster is at revision {reached}"
+        return NewerData(cause="cluster-behind", why=reason, locations=kept)
     else:
         return None
-    return NewerData(cause="undetermined", why=why, locations=kept)
+    return NewerData(cause="undetermined", why=reason, locations=kept)
 
 
 def _follow(cluster_id: int, revision: int, later: Sequence[LaterRun]) -> int | None:
-    """Return the id of the cluster that the ``later`` runs carried a revision into, or None if one of them may have lost it."""
+    """Trace a revision through the ``later`` runs, and return the ID of the cluster that inherited it.
+
+    Return None if any of those runs may have lost the revision.
+    """
     remaining = [*later]
     if any(not run.after for run in remaining):
         return None
-    while steps := [run for run in remaining if run.before == cluster_id]:
-        if any(run.restores or run.kept < revision for run in steps):
+    while successors := [run for run in remaining if run.before == cluster_id]:
+        if any(run.restores or run.kept < revision for run in successors):
             return None
-        remaining = [run for run in remaining if run not in steps]
-        cluster_id = next((run.after for run in steps if run.after != cluster_id), cluster_id)
+        remaining = [run for run in remaining if run not in successors]
+        cluster_id = next((run.after for run in successors if run.after != cluster_id), cluster_id)
     return cluster_id
 
 
 def _reached(cluster_id: int, current: Sequence[Holding]) -> int:
-    """Return the revision that a cluster serves, else the highest on its disks; 0 if there is none."""
-    own = [held for held in current if cluster_id and held.cluster_id == cluster_id]
-    return max((held.revision for held in [held for held in own if held.serving] or own), default=0)
+    """Return the revision that a cluster is serving, falling back to the highest revision on its disks, or 0."""
+    extents = [extent for extent in current if cluster_id and extent.cluster_id == cluster_id]
+    return max((extent.revision for extent in [extent for extent in extents if extent.serving] or extents), default=0)
 
 
 def _snapshot_revision(context: Context, snapshots: Sequence[Location]) -> int:

@@ -1,4 +1,4 @@
-"""Find, before the operator is asked, what would make a recovery fail at its first step."""
+"""Detect problems that would fail the first step of a recovery, before the operator is asked to confirm."""
 
 from functools import partial
 from pathlib import Path
@@ -15,16 +15,20 @@ from requorum.run.support.disk_probe import room_for, try_disk
 
 
 def check(plan: Plan, connections: Connections, programs: Binaries | None) -> None:
-    """Raise the error that the ``lock`` step would raise for lack of room, an immutable file, an image or etcd's programs."""
-    unwritten = Journal(folder=Path("/nonexistent"), plan=plan, connections=connections)
-    context = Context(journal=unwritten, connections=connections, programs=programs, ask=lambda _: False)
+    """Raise the error that the ``lock`` step would raise, without taking any locks.
+
+    This covers low disk space, immutable files, missing images and etcd binaries of the wrong version.
+    """
+    placeholder_journal = Journal(folder=Path("/nonexistent"), plan=plan, connections=connections)
+    context = Context(journal=placeholder_journal, connections=connections, programs=programs, ask=lambda _: False)
     parallel_map(partial(_check_member, context), plan.members)
 
 
 def _check_member(context: Context, member: PlanMember) -> None:
-    room = room_for(context, member)
+    needed_bytes = room_for(context, member)
     immutable = context.host(member).call(member_files.locked, [Path(path) for path in member.deployment.files])
-    # The trial writes, so it runs only on suspicion. It decides all the same: root may use blocks that do not count as free.
-    if immutable or member.place.free < room:
-        try_disk(context, member, room)
+    # The probe writes to disk, so run it only if a problem is likely. Free space alone is not conclusive, because root
+    # can use reserved blocks.
+    if immutable or member.place.free < needed_bytes:
+        try_disk(context, member, needed_bytes)
     lock.gate_programs_and_image(context, member)

@@ -1,4 +1,4 @@
-"""Every kind of step, by its name."""
+"""Map each step kind to its implementation."""
 
 from typing import Any
 
@@ -89,12 +89,12 @@ TYPES: dict[StepKind, StepType[Any, Any]] = {step_type.kind: step_type for step_
 
 
 def of(step: Step) -> StepType[Any, Any]:
-    """The kind that a step is of."""
+    """Return the implementation of a step."""
     return TYPES[step.kind]
 
 
 def data_moved(journal: Journal) -> bool:
-    """Whether a step has begun that moves a member's data, or lets its etcd write to it."""
+    """Return whether the run has started a step that moves a member's data or lets etcd write to it."""
     return any(
         step.id in journal.begun and of(step).moves_data for phase in journal.plan.phases for step in phase.steps
     )

@@ -1,7 +1,7 @@
-"""Take a run back: the steps that began, in reverse; each undo is journaled when it is done.
+"""Roll back a run by undoing its started steps in reverse order. Each completed undo is journaled.
 
-A host that cannot be reached, or whose disk cannot be written to, keeps no other from being taken back: its part stays listed,
-and is done when the rollback is typed again.
+An unreachable host or an unwritable disk does not block the rollback of the other hosts. That host's steps stay pending
+until the rollback is rerun.
 """
 
 import threading
@@ -25,95 +25,101 @@ CLUSTER = "the cluster"
 
 
 def gate(context: Context) -> None:
-    """Raise if the run is rolled back already, or has made a membership change that cannot be undone. Changes nothing."""
+    """Raise an error if the run was already rolled back or has made an irreversible membership change."""
     journal, plan = context.journal, context.plan
     if journal.state == journals.ROLLED_BACK:
-        raise UsageError(f"run {plan.run} was rolled back already")
+        raise UsageError(f"run {plan.run} has already been rolled back")
     if plan.lost and journal.state == journals.FINISHED:
         raise Refused(
-            f"{plan.lost} was removed, and etcd takes no member back",
+            f"{plan.lost} was removed from the cluster, and etcd cannot undo a member removal",
             code="irreversible",
-            hint="kubeadm join adds a new one",
+            hint="run `kubeadm join` to add a new member",
         )
-    # A promotion may take effect late, when a part was taken back already: then the new member is removed although it votes.
+    # A promotion can take effect after the rollback has started. The new member is then removed even though it is a
+    # voter.
     if plan.adds_member and journal.state != journals.ROLLING_BACK and _votes(context):
         finish = "" if journal.state == journals.FINISHED else f"{hints.hint_votes(journal, [*journal.absent])}; "
         raise Refused(
-            f"{plan.replaced.name} was replaced and votes: there is nothing to go back to",
+            f"the replacement of {plan.replaced.name} cannot be rolled back: the new member is already a voter",
             code="irreversible",
-            hint=f"{finish}what was set aside is kept until requorum cleanup {plan.run}",
+            hint=f"{finish}the set-aside data is kept until you run `requorum cleanup {plan.run}`",
         )
 
 
 def roll_back(context: Context, progress: execute.Progress) -> tuple[int, dict[str, str]]:
-    """Take back every step that began, the last phase first. Returns how many were undone, and what is left: the hosts, each with
-    the reason."""
+    """Undo every started step, last phase first.
+
+    Return the number of steps undone, and the hosts that still need to be rolled back, with the reasons.
+    """
     journal, plan = context.journal, context.plan
     gate(context)
-    left = skipped_hosts(journal)
-    inherited = [member.name for member in _there(journal, left) if _lock(context, member, left)]
+    skipped = skipped_hosts(journal)
+    inherited = [member.name for member in _there(journal, skipped) if _lock(context, member, skipped)]
     journal.write(journals.ROLLING_BACK)
     mirrors.remove(plan)
-    undone = _undo_pending(context, progress, left)
-    if not strays.among(journal, left) and (held := strays.to_release(journal)):
-        _release(context, held, left)
-        undone += _undo_pending(context, progress, left)
-    for member in _there(journal, left):
-        _unlock(context, member, left, inherited=member.name in inherited)
-    if not left:
+    undone = _undo_pending(context, progress, skipped)
+    if not strays.among(journal, skipped) and (held_members := strays.to_release(journal)):
+        _release(context, held_members, skipped)
+        undone += _undo_pending(context, progress, skipped)
+    for member in _there(journal, skipped):
+        _unlock(context, member, skipped, inherited=member.name in inherited)
+    if not skipped:
         journal.write(journals.ROLLED_BACK)
     elif len(open_members(journal)) == len(plan.members):
         raise StoppedMidway(
-            f"nothing could be taken back to the end: {'; '.join(f'{host}: {why}' for host, why in left.items())}",
+            f"no member could be fully rolled back: {'; '.join(f'{host}: {reason}' for host, reason in skipped.items())}",
             changed=hints.changed(journal),
             hint=hints.hint(journal),
         )
-    return undone, left
+    return undone, skipped
 
 
 def skipped_hosts(journal: Journal) -> dict[str, str]:
-    """Return the absent hosts on which something is left to undo, each with the reason."""
-    owed = {host_of(journal.plan, step) for _, steps in pending(journal.plan, journal) for step in steps}
-    owed |= {member.host for member in (*open_members(journal), *strays.to_release(journal))}
-    return {host: why for host, why in journal.absent.items() if host in owed}
+    """Return the unavailable hosts that still have steps to undo, with the reason why each is unavailable."""
+    pending_hosts = {host_of(journal.plan, step) for _, steps in pending(journal.plan, journal) for step in steps}
+    pending_hosts |= {member.host for member in (*open_members(journal), *strays.to_release(journal))}
+    return {host: reason for host, reason in journal.absent.items() if host in pending_hosts}
 
 
-def _undo_pending(context: Context, progress: execute.Progress, left: dict[str, str]) -> int:
-    """Undo what is pending on the hosts that are not ``left``, and add those that fail. Returns how many steps were undone."""
+def _undo_pending(context: Context, progress: execute.Progress, skipped: dict[str, str]) -> int:
+    """Undo the pending steps, and return how many were undone.
+
+    Hosts in ``skipped`` are ignored, and hosts that fail are added to it.
+    """
     journal, plan, undone = context.journal, context.plan, 0
-    for kind, steps in pending(plan, journal):
-        possible = [step for step in steps if host_of(plan, step) not in left]
-        if kind.kind == "pin images":  # kubelet must not delete the image of a pod that stays fenced
-            held = {member.host for member in strays.to_release(journal)}
-            possible = [step for step in possible if step.host not in held]
-        if not possible:
+    for step_type, steps in pending(plan, journal):
+        undoable = [step for step in steps if host_of(plan, step) not in skipped]
+        if step_type.kind == "pin images":  # kubelet must not delete the image of a pod that stays fenced
+            held_hosts = {member.host for member in strays.to_release(journal)}
+            undoable = [step for step in undoable if step.host not in held_hosts]
+        if not undoable:
             continue
-        if kind.kind == "fence":
-            _gate_living(context, left)
-            if strays.among(journal, left):
+        if step_type.kind == "fence":
+            _gate_living(context, skipped)
+            if strays.among(journal, skipped):
                 strays.begin_hold(journal)
                 context = replace(context, holder=strays.fence_name(journal))
         if context.interrupted():
             raise execute.interruption(journal)
-        progress.phase(0, 0, kind.undoing)
-        failures = _undo_all(context, kind, possible, progress)
+        progress.phase(0, 0, step_type.undoing)
+        failures = _undo_all(context, step_type, undoable, progress)
         for step, err in failures:
-            _leave(left, host_of(plan, step) or CLUSTER, err)
-        undone += len(possible) - len(failures)
+            _leave(skipped, host_of(plan, step) or CLUSTER, err)
+        undone += len(undoable) - len(failures)
     return undone
 
 
-def _release(context: Context, held: list[PlanMember], left: dict[str, str]) -> None:
-    for member in held:
+def _release(context: Context, held_members: list[PlanMember], skipped: dict[str, str]) -> None:
+    for member in held_members:
         try:
-            if member.host not in left:
+            if member.host not in skipped:
                 strays.release(context, member, locked=member in open_members(context.journal))
         except (RequorumError, OSError) as err:
-            _leave(left, member.host, err)
+            _leave(skipped, member.host, err)
 
 
-def _leave(left: dict[str, str], host: str, err: Exception) -> None:
-    left[host] = _reason(err).removeprefix(f"{host}: ")
+def _leave(skipped: dict[str, str], host: str, err: Exception) -> None:
+    skipped[host] = _reason(err).removeprefix(f"{host}: ")
 
 
 def _reason(err: Exception) -> str:
@@ -122,25 +128,28 @@ def _reason(err: Exception) -> str:
 
 
 def open_members(journal: Journal) -> tuple[PlanMember, ...]:
-    """The members whose part is not taken back to its end."""
+    """Return the members that have not been fully rolled back."""
     return tuple(member for member in journal.plan.members if _lock_of(journal, member) not in journal.undone)
 
 
 def _lock_of(journal: Journal, member: PlanMember) -> str:
-    """The id of the step that locked a member: it is the last to be taken back."""
+    """Return the ID of the step that locked a member. A rollback undoes this step last."""
     steps = (step for phase in journal.plan.phases for step in phase.steps)
     return next(
         (step.id for step in steps if step.kind == "lock" and step.member == member.name), f"lock/{member.name}"
     )
 
 
-def _there(journal: Journal, left: dict[str, str]) -> list[PlanMember]:
-    return [member for member in open_members(journal) if member.host not in left]
+def _there(journal: Journal, skipped: dict[str, str]) -> list[PlanMember]:
+    return [member for member in open_members(journal) if member.host not in skipped]
 
 
-def _lock(context: Context, member: PlanMember, left: dict[str, str]) -> bool:
-    """Take a member's lock. The right to take a run back needs no write on the disk that may be what is sick: returns whether
-    the lock stayed as a process had left it that is gone."""
+def _lock(context: Context, member: PlanMember, skipped: dict[str, str]) -> bool:
+    """Lock a member for the rollback, and return whether the lock was inherited instead of written.
+
+    A rollback must not depend on writing to a failed disk. If the disk is not writable, the lock that a dead process
+    left is used unchanged.
+    """
     host, inherited = context.host(member), False
     try:
         try:
@@ -153,37 +162,40 @@ def _lock(context: Context, member: PlanMember, left: dict[str, str]) -> bool:
     except Locked:
         raise
     except (RequorumError, OSError) as err:
-        left[member.host] = execute.text_of(err)
+        skipped[member.host] = execute.text_of(err)
     return inherited
 
 
-def _unlock(context: Context, member: PlanMember, left: dict[str, str], *, inherited: bool) -> None:
+def _unlock(context: Context, member: PlanMember, skipped: dict[str, str], *, inherited: bool) -> None:
     try:
         shutdown_record.reopen(context.host(member), member.place, member.config, context.plan.run)
         lock.release(context.host(member), member, context.plan.run, inherited=inherited)
         context.journal.write(journals.UNDONE, _lock_of(context.journal, member), member.name)
     except (RequorumError, OSError) as err:
-        left[member.host] = execute.text_of(err)
+        skipped[member.host] = execute.text_of(err)
 
 
-def _gate_living(context: Context, left: dict[str, str]) -> None:
-    """Raise StoppedMidway where a member that was started as it was may run on, and the others are about to be: each of them has
-    forgotten votes that it gave, and two leaders of one term would write two histories."""
+def _gate_living(context: Context, skipped: dict[str, str]) -> None:
+    """Raise StoppedMidway if a member that was started as is could not be rolled back and still responds.
+
+    The rolled-back members have forgotten their votes. If they restarted now, a second leader could be elected for the
+    same term, and the timeline would fork.
+    """
     plan, journal = context.plan, context.journal
     if plan.kind != "start as is":
         return
-    begun = {step.member for step in context.begun() if step.kind in ("configure", "start")}
-    sick = [member for member in plan.members if member.host in left and member.name in begun]
-    if url := live_guard.answering(context, sick):
+    started = {step.member for step in context.begun() if step.kind in ("configure", "start")}
+    not_rolled_back = [member for member in plan.members if member.host in skipped and member.name in started]
+    if url := live_guard.answering(context, not_rolled_back):
         raise StoppedMidway(
-            f"{url} answers, and is a member that could not be taken back ({'; '.join(left.values())})",
-            changed="the old data of the others is back; they stay fenced",
-            hint=f"stop that etcd, or power its host off; then: requorum rollback {journal.plan.run}",
+            f"a member that could not be rolled back is still responding at {url} ({'; '.join(skipped.values())})",
+            changed="the other members have their old data back and remain fenced",
+            hint=f"stop that member's etcd or power off its host, then run `requorum rollback {journal.plan.run}`",
         )
 
 
 def _votes(context: Context) -> bool:
-    """Whether the new member votes already; where the journal does not know how a promotion ended, the others are asked."""
+    """Return whether the new member is a voter. Query the cluster if the journal lacks the promotion's outcome."""
     steps = [step for step in context.steps() if step.kind == "promote"]
     if any(step.id in context.journal.done for step in steps):
         return True
@@ -191,12 +203,12 @@ def _votes(context: Context) -> bool:
 
 
 def pending(plan: Plan, journal: Journal) -> Iterator[tuple[StepType[Any, Any], list[Step]]]:
-    """What is left to be undone, phase by phase, the last one first."""
+    """Yield the step type and the steps still to be undone for each phase, last phase first."""
     for phase in reversed(plan.phases):
-        kind = registry.of(phase.steps[0])
+        step_type = registry.of(phase.steps[0])
         steps = [step for step in phase.steps if _begun(plan, journal, step) and not _undone(plan, journal, step)]
-        if steps and kind.undo is not nothing_to_undo:
-            yield kind, steps
+        if steps and step_type.undo is not nothing_to_undo:
+            yield step_type, steps
 
 
 def _begun(plan: Plan, journal: Journal, step: Step) -> bool:
@@ -205,20 +217,20 @@ def _begun(plan: Plan, journal: Journal, step: Step) -> bool:
 
 
 def _undone(plan: Plan, journal: Journal, step: Step) -> bool:
-    """Whether a step was taken back already, also by a version that had other names for that."""
-    before = [f"{title}: {_counterpart(plan, step, kind)}" for title, kind in _BEFORE.get(step.kind, ())]
+    """Return whether a step has been undone, also recognizing the journal IDs that older versions wrote."""
+    legacy_ids = [f"{title}: {_counterpart(plan, step, kind)}" for title, kind in _BEFORE.get(step.kind, ())]
     if step.kind == "configure" and plan.kind == "replace member":
-        before.append(f"set the new data aside: {step.id}")
-    return step.id in journal.undone or (bool(before) and all(step_id in journal.undone for step_id in before))
+        legacy_ids.append(f"set the new data aside: {step.id}")
+    return step.id in journal.undone or (bool(legacy_ids) and all(step_id in journal.undone for step_id in legacy_ids))
 
 
 def _counterpart(plan: Plan, step: Step, kind: StepKind) -> str:
-    """The id of another kind's step of the same member or host; empty for none."""
-    every = (other for phase in plan.phases for other in phase.steps)
+    """Return the ID of the ``kind`` step for the same member or host as ``step``, or an empty string."""
+    steps = (other for phase in plan.phases for other in phase.steps)
     return (
         step.id
         if kind == step.kind
-        else next((other.id for other in every if other.kind == kind and other.who == step.who), "")
+        else next((other.id for other in steps if other.kind == kind and other.who == step.who), "")
     )
 
 
@@ -232,13 +244,13 @@ _BEFORE: dict[StepKind, tuple[tuple[str, StepKind], ...]] = {
     "fence": (("put the configuration back", "fence"),),
     "stop services": (("bring the rest back", "stop services"),),
 }
-"""What a rollback wrote down before adr 21: a title, and the step that it went by."""
+"""The titles and step kinds under which older versions journaled each undo. These are stored data: do not reword them."""
 
 
 def _undo_all(
-    context: Context, kind: StepType[Any, Any], steps: list[Step], progress: execute.Progress
+    context: Context, step_type: StepType[Any, Any], steps: list[Step], progress: execute.Progress
 ) -> list[tuple[Step, Exception]]:
-    """Undo some steps at the same time, or one after the other; all are let finish."""
+    """Undo the steps of one phase, and return the failures. A failure does not cancel the other steps."""
     failures: list[tuple[Step, Exception]] = []
     progress_lock = threading.Lock()
 
@@ -249,7 +261,7 @@ def _undo_all(
     def undo(step: Step) -> None:
         try:
             report(step, "begins")
-            kind.undo(context, target_of(context.plan, step))
+            step_type.undo(context, target_of(context.plan, step))
             context.journal.write(journals.UNDONE, step.id, step.member)
         except (RequorumError, OSError) as err:
             failures.append((step, err))
@@ -257,5 +269,5 @@ def _undo_all(
             return
         report(step, "undone")
 
-    parallel_map(undo, steps, limit=1 if kind.undone_in_turn else execute.MAX_PARALLEL_STEPS)
+    parallel_map(undo, steps, limit=1 if step_type.undone_in_turn else execute.MAX_PARALLEL_STEPS)
     return failures

@@ -1,4 +1,4 @@
-"""List what a rollback would do on each host, from the steps that it would undo. Changes nothing."""
+"""List the actions that a rollback would take on each host, without changing anything."""
 
 import contextlib
 from collections.abc import Iterator
@@ -15,8 +15,12 @@ Verb = Literal["stop", "move", "restore", "start", "remove", "unpin", "unlock", 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Action:
-    """One action of a rollback. ``host`` is empty for the cluster. A move or a restore renames files from ``source`` to
-    ``target``."""
+    """One action of a rollback.
+
+    - ``host``: the affected host, or empty for a cluster-wide action.
+    - ``action``, ``what``: the verb and its object, such as "stop" and "etcd".
+    - ``source``, ``target``: the old and new paths, if the action moves or restores files.
+    """
 
     host: str
     action: Verb
@@ -26,19 +30,19 @@ class Action:
 
 
 def actions(context: Context) -> tuple[Action, ...]:
-    """Return the actions on the reachable hosts, in order."""
+    """Return the actions that a rollback would take on the reachable hosts, in order."""
     journal, plan = context.journal, context.plan
-    steps = [step for _, some in rollback.pending(plan, journal) for step in some]
-    every = [
+    steps = [step for _, phase_steps in rollback.pending(plan, journal) for step in phase_steps]
+    all_actions = [
         *(action for step in steps for action in _of_step(context, step)),
         *_released(context),
         *(Action(host=member.host, action="unlock", what=member.name) for member in rollback.open_members(journal)),
     ]
-    return tuple(action for action in every if action.host not in journal.absent)
+    return tuple(action for action in all_actions if action.host not in journal.absent)
 
 
 def _released(context: Context) -> Iterator[Action]:
-    """The end of a hold that an earlier, partial rollback began."""
+    """Yield the actions that lift the fences left by an earlier, partial rollback."""
     journal = context.journal
     for member in () if strays.among(journal, journal.absent) else strays.to_release(journal):
         with contextlib.suppress(*data_extent.UNREADABLE):
@@ -72,19 +76,19 @@ def _services(host: PlanHost, *, start: bool) -> Iterator[Action]:
 
 def _data(context: Context, step: Step, member: PlanMember) -> Iterator[Action]:
     if step.kind == "copy aside" and not any(
-        begun.kind == "configure" and begun.member == member.name for begun in context.begun()
+        other.kind == "configure" and other.member == member.name for other in context.begun()
     ):
-        return  # etcd never ran on the files, so they stay
+        return  # etcd never ran on these files, so they stay in place
     if step.kind in ("configure", "join anew"):
         yield Action(host=member.host, action="stop", what="etcd")
     if step.kind in ("move in", "copy aside", "join anew") or (step.kind == "configure" and member.role == "replace"):
         for part in parts_of(member, context.plan.run, data_extent.ROLLED_BACK):
-            what = "the current WAL" if part.log else "the current db"
-            yield Action(host=member.host, action="move", what=what, source=part.folder, target=part.kept)
+            label = "the current WAL" if part.log else "the current db"
+            yield Action(host=member.host, action="move", what=label, source=part.folder, target=part.kept)
     if step.kind in ("set aside", "copy aside", "join anew"):
         for part in parts_of(member, context.plan.run, "copy" if step.kind == "copy aside" else "old"):
-            what = "the old WAL" if part.log else "the old db"
-            yield Action(host=member.host, action="restore", what=what, source=part.kept, target=part.folder)
+            label = "the old WAL" if part.log else "the old db"
+            yield Action(host=member.host, action="restore", what=label, source=part.kept, target=part.folder)
 
 
 def _unfenced(context: Context, member: PlanMember) -> Iterator[Action]:

@@ -1,4 +1,4 @@
-"""A plan as a person would carry it out by hand: the exact commands of each step."""
+"""Render a plan as a runbook: the exact commands to perform each step manually."""
 
 from dataclasses import replace
 
@@ -9,7 +9,7 @@ from requorum.shellwords import Line, line, quote
 
 
 def written_out(plan: Plan) -> Plan:
-    """The plan with what stands for each step in a runbook; comments where a step only looks."""
+    """Return the plan with each step's runbook commands filled in. Read-only steps may have only comments."""
     phases = tuple(
         replace(phase, steps=tuple(replace(step, commands=_commands(plan, step)) for step in phase.steps))
         for phase in plan.phases
@@ -22,21 +22,24 @@ def _commands(plan: Plan, step: Step) -> tuple[Line, ...]:
 
 
 def as_text(plan: Plan) -> str:
-    """The whole plan as a runbook."""
+    """Return the whole plan as a runbook."""
     return "\n".join([*_phase_lines(plan, ()), *hook_lines(plan)])
 
 
 def hook_lines(plan: Plan) -> list[str]:
-    """List the hooks of a plan that was just made, with their commands."""
+    """Return the runbook lines for the hooks of a new plan, including their commands."""
     lines = [
-        _on(hook.run_on, line(*hook.command, note=f"{hook.name}, at most {hook.seconds} s")) for hook in plan.hooks
+        _on(hook.run_on, line(*hook.command, note=f"{hook.name}, timeout {hook.seconds} s")) for hook in plan.hooks
     ]
-    return ["then, once the cluster is ready, the after-recovery hooks:", *lines] if lines else []
+    return ["once the cluster is ready, run the after-recovery hooks:", *lines] if lines else []
 
 
 def rest_as_text(plan: Plan, done: tuple[str, ...]) -> list[str]:
-    """The steps that are not done yet, phase by phase. The plan may come from a host, so its hooks are not quoted."""
-    hooks = ["then, once the cluster is ready: the after_recovery commands of your inventory, in order"]
+    """Return the runbook lines for the steps that are not in ``done``.
+
+    Hook commands are omitted, because the plan may have come from an untrusted host.
+    """
+    hooks = ["once the cluster is ready, run the after_recovery commands from your inventory, in order"]
     return [*_phase_lines(plan, done), *(hooks if plan.hooks else ())]
 
 
@@ -58,5 +61,5 @@ def _step_lines(plan: Plan, step: Step) -> list[str]:
 
 
 def _on(host: str, command: Line) -> str:
-    """Label a command with its host. The label is quoted too, because it may be pasted along."""
+    """Prefix a command with its host. The host is shell-quoted, because the operator may paste the whole line."""
     return f"    [{quote(host)}] {command}" if host else f"    {command}"

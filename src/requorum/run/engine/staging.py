@@ -1,7 +1,7 @@
-"""Decide what a rebuild repeats when the host that built its source is lost before any data was moved.
+"""Decide which steps a rebuild repeats if the host that built its source is lost before any data is moved.
 
-If the restored db has reached every member, the run uses it: it may hold writes that only the lost disk had. Otherwise the
-remaining disks are surveyed again, and another host builds the source.
+If the restored db has reached every member, the run uses it, because it may contain writes that only the lost disk had.
+Otherwise the remaining disks are surveyed again, and another host builds the source.
 """
 
 from collections.abc import Collection
@@ -12,7 +12,7 @@ from requorum.run.steps.restore import build_snapshot, distribute, stage
 
 
 def builds_on(journal: Journal, hosts: Collection[str]) -> bool:
-    """Return whether the plan in force builds its source on one of ``hosts``."""
+    """Return whether the effective plan builds its source on one of ``hosts``."""
     plan = journal.plan
     return plan.kind == "rebuild" and plan.member(plan.source_on).host in hosts
 
@@ -23,12 +23,18 @@ def outlives_builder(journal: Journal, hosts: Collection[str]) -> bool:
 
 
 def lacks_record(journal: Journal, hosts: Collection[str]) -> bool:
-    """Return whether only one of ``hosts`` knows what was built, so that the operator could not be shown it from this machine."""
+    """Return whether the source was built on one of ``hosts`` and distributed, but its build record is unavailable.
+
+    Without that record, this machine cannot show the operator what was built.
+    """
     return outlives_builder(journal, hosts) and build_snapshot.STEP.of(journal, journal.plan.source_on) is None
 
 
 def is_stale(journal: Journal, step: Step) -> bool:
-    """Return whether a step was done for a source that another host built: the new builder has made only its own WAL so far."""
+    """Return whether a completed staging step must be repeated because its host now builds the source.
+
+    While another host was the builder, the step created only the member's WAL and no restored db.
+    """
     if step.kind != "restore beside" or step.member != journal.plan.source_on:
         return False
     restored = stage.STEP.of(journal, step.member)

@@ -1,4 +1,4 @@
-"""Find out whether something later has replaced a run's work. Rolling the run back would then take newer data out of service."""
+"""Detect whether a later change has superseded a run, so that a rollback would take newer data out of service."""
 
 from collections.abc import Sequence
 from dataclasses import dataclass
@@ -18,9 +18,12 @@ from requorum.shellwords import quote
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Superseded:
-    """``why`` a run is superseded, as a predicate. ``first`` is the run that can be rolled back before it, if any.
+    """A description of how a run was superseded.
 
-    Of an unfinished run, ``hosts`` are superseded, and ``rest`` can still be rolled back.
+    - ``why``: text that follows the run's name in a message, such as "was superseded by run X".
+    - ``first``: the later run to roll back first, if that is possible.
+    - ``hosts``: for an unfinished run, the hosts on which it was superseded.
+    - ``remaining_hosts``: for an unfinished run, the hosts that can still be rolled back.
     """
 
     why: str
@@ -30,44 +33,49 @@ class Superseded:
 
 
 def by_run(context: Context, later: Sequence[LaterRun]) -> Superseded | None:
-    """Return how one of the ``later`` runs superseded this one, or None."""
+    """Check whether one of the ``later`` runs superseded this run. Return the details, or None."""
     if not later:
         return None
     why = f"was superseded by run {later[0].run}"
     first = later[0].run if all(run.reversible for run in later) else ""
-    everywhere = [member.host for member in context.plan.members]
-    return _on(context, {host for run in later for host in run.hosts or everywhere}, why, first)
+    all_hosts = [member.host for member in context.plan.members]
+    return _on(context, {host for run in later for host in run.hosts or all_hosts}, why, first)
 
 
 def by_data(context: Context, current: Sequence[Holding]) -> Superseded | None:
-    """Return how the members' ids show a later change that left no record, such as a run that 0.2.0 cleaned up; or None."""
-    journal, now = context.journal, data_extent.leading_id(current)
-    if now not in (0, context.plan.cluster_id, writes.cluster_id_after(journal)):
+    """Check the current cluster and member IDs for a later change that left no record. Return the details, or None.
+
+    An example is a later run that was cleaned up by requorum 0.2.0.
+    """
+    journal, current_id = context.journal, data_extent.leading_id(current)
+    if current_id not in (0, context.plan.cluster_id, writes.cluster_id_after(journal)):
         name = data_extent.current_name(context.plan, current)
-        hosts = {held.member.host for held in current if held.cluster_id == now}
+        hosts = {extent.member.host for extent in current if extent.cluster_id == current_id}
         return _on(context, hosts, f"was superseded: its members now belong to cluster {name}, which it did not start")
     proof = verify.STEP.of(journal)
     if proof is None or journal.state != journals.FINISHED:
         return None
-    proven = {row.member: int(row.id, 16) for row in proof.rows}
-    for held in current:
-        if held.cluster_id == int(proof.cluster_id, 16) and proven.get(held.member.config.name) not in (
+    verified_ids = {row.member: int(row.id, 16) for row in proof.rows}
+    for extent in current:
+        if extent.cluster_id == int(proof.cluster_id, 16) and verified_ids.get(extent.member.config.name) not in (
             None,
-            held.member_id,
+            extent.member_id,
         ):
-            return Superseded(why=f"was superseded: {held.member.name} has been replaced since")
+            return Superseded(why=f"was superseded: {extent.member.name} has since been replaced")
     return None
 
 
 def refusal(run: str, found: Superseded) -> Refused:
-    """Return the error for a rollback of a superseded run."""
+    """Return the error for an attempt to roll back a superseded run."""
     if found.rest:
         flags = "".join(f" --without {quote(host)}" for host in found.hosts)
-        hint = f"to roll back only {', '.join(found.rest)}: requorum rollback {run}{flags}"
+        hint = f"run `requorum rollback {run}{flags}` to roll back only {', '.join(found.rest)}"
     elif found.first and not found.hosts:
-        hint = f"if you mean to undo that run too, start with it: requorum rollback {quote(found.first)}"
+        hint = f"if you also want to undo the later run, start with `requorum rollback {quote(found.first)}`"
     else:
-        hint = f"this run can no longer be rolled back; requorum cleanup {run} deletes the data that it set aside"
+        hint = (
+            f"this run can no longer be rolled back; use `requorum cleanup {run}` to delete the data that it set aside"
+        )
     return Refused(
         f"run {run} {found.why}; rolling it back would take the cluster's newer data out of service",
         code="run-superseded",
@@ -77,16 +85,22 @@ def refusal(run: str, found: Superseded) -> Refused:
 
 
 def _on(context: Context, hosts: set[str], why: str, first: str = "") -> Superseded | None:
-    """An unfinished run is superseded only where its rollback would still move data, and its fence no longer stops etcd."""
+    """Check whether a later change on ``hosts`` supersedes the run. Return the details, or None.
+
+    An unfinished run is superseded only on hosts where its rollback would still move data and its fence is no longer in
+    place.
+    """
     journal = context.journal
     if journal.state == journals.FINISHED:
         return Superseded(why=why, first=first)
     if journal.state == journals.ROLLED_BACK or not registry.data_moved(journal):
         return None
     pending = [member for member in rollback.open_members(journal) if member.host not in journal.absent]
-    taken = tuple(member.host for member in pending if member.host in hosts and not _is_fenced(context, member))
-    rest = tuple(member.host for member in pending if member.host not in taken)
-    return Superseded(why=why, hosts=taken, rest=rest) if taken else None
+    superseded_hosts = tuple(
+        member.host for member in pending if member.host in hosts and not _is_fenced(context, member)
+    )
+    remaining_hosts = tuple(member.host for member in pending if member.host not in superseded_hosts)
+    return Superseded(why=why, hosts=superseded_hosts, rest=remaining_hosts) if superseded_hosts else None
 
 
 def _is_fenced(context: Context, member: PlanMember) -> bool:
