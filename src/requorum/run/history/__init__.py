@@ -1,1 +1,1 @@
-"""Put past runs in order, and count the writes made since each."""
+"""Order past runs, and count the writes made since each one."""

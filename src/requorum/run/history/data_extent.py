@@ -1,4 +1,4 @@
-"""Read how far a member's data goes: what it serves, what is in its data dir, or what a run keeps for it. Changes nothing."""
+"""Read the latest revision of a member's data: live, in its data dir, or as kept by a run. Changes nothing."""
 
 from collections import Counter
 from collections.abc import Sequence
@@ -21,7 +21,7 @@ from requorum.verdict.explain.text import cluster_name
 shell_fallback.register()
 
 ROLLED_BACK = "rolled-back"
-"""The directory of a run into which a rollback moves the data that was in service."""
+"""The subdirectory of a run's work directory into which a rollback moves the data that was in service."""
 UNREADABLE = (RequorumError, EtcdFileError, OSError)
 
 
@@ -38,10 +38,12 @@ class Location:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Holding:
-    """One member's data. Ids and ``revision`` are 0 where they cannot be read.
+    """The identity and latest revision of one member's data. The IDs and the revision are 0 if they cannot be read.
 
-    ``revision`` includes writes that are only in the WAL. ``whole``: the WAL was read to its end, so there is no later write.
-    ``exact``: also, every entry that was counted is known to add a revision. ``db`` is None unless it is sound.
+    - ``revision``: the latest revision, including writes that are only in the WAL.
+    - ``complete``: the WAL was read to its end, so there is no later write.
+    - ``exact``: ``complete`` is true, and every counted entry is known to add a revision.
+    - ``db``: the db, or None if it is damaged or unreadable.
     """
 
     member: PlanMember
@@ -57,17 +59,20 @@ class Holding:
 
 
 def reachable(context: Context) -> list[PlanMember]:
-    """Return the members whose hosts answer."""
+    """Return the members whose hosts respond."""
     return [member for member in context.plan.members if member.host not in context.journal.absent]
 
 
 def current(context: Context, *, verify: bool = False) -> list[Holding]:
-    """Return what each reachable member serves, or else has on disk. ``verify``: read a stopped member's db in full."""
+    """Return the IDs and revision of each reachable member, from etcd if it is serving and otherwise from disk.
+
+    With ``verify``, the db of a stopped member is read in full.
+    """
     return parallel_map(lambda member: _current(context, member, verify=verify), reachable(context))
 
 
 def kept(context: Context, name: str, members: Sequence[PlanMember], *, verify: bool = False) -> list[Holding]:
-    """Return what the run keeps in the directory ``name``, for those of ``members`` that have one."""
+    """Return the IDs and revision of the data in the run's subdirectory ``name``, for each member that has any."""
 
     def read(member: PlanMember) -> Holding:
         (data_dir, _), *_ = trees_of(member, context.plan.run, name)
@@ -78,28 +83,28 @@ def kept(context: Context, name: str, members: Sequence[PlanMember], *, verify: 
 
 
 def locations(context: Context, names: Sequence[str], members: Sequence[PlanMember]) -> tuple[Location, ...]:
-    """Return those of the run's directories ``names`` that hold a db or a WAL. One that cannot be listed may hold either."""
-    found = []
+    """Return the run's subdirectories among ``names`` that contain a db or a WAL, or that cannot be listed."""
+    nonempty = []
     for member in members:
         for name in names:
             trees = [tree for tree, _ in trees_of(member, context.plan.run, name)]
             wal, db = parts_of(member, context.plan.run, name)
-            for tree, folder in ((trees[0], db.kept), (trees[-1], wal.kept)):
-                if _has_files(context, member, folder):
-                    found.append(Location(host=member.host, path=tree))
-    return tuple(dict.fromkeys(found))
+            for tree, directory in ((trees[0], db.kept), (trees[-1], wal.kept)):
+                if _has_files(context, member, directory):
+                    nonempty.append(Location(host=member.host, path=tree))
+    return tuple(dict.fromkeys(nonempty))
 
 
-def leading_id(holdings: Sequence[Holding]) -> int:
-    """Return the cluster id that most members have, or 0. In a tie, one that is being served wins."""
-    counts = Counter(holding.cluster_id for holding in holdings if holding.cluster_id)
-    served = {holding.cluster_id for holding in holdings if holding.serving}
+def leading_id(extents: Sequence[Holding]) -> int:
+    """Return the most common cluster ID among the members, or 0. In a tie, a serving cluster wins."""
+    counts = Counter(extent.cluster_id for extent in extents if extent.cluster_id)
+    served = {extent.cluster_id for extent in extents if extent.serving}
     return max(counts, key=lambda cluster_id: (counts[cluster_id], cluster_id in served), default=0)
 
 
-def current_name(plan: Plan, holdings: Sequence[Holding]) -> str:
-    """Return the cluster's name as a survey prints it now; every rebuild changes it. Falls back to the plan's."""
-    cluster_id = leading_id(holdings)
+def current_name(plan: Plan, extents: Sequence[Holding]) -> str:
+    """Return the cluster's current name, which changes with every rebuild. Fall back to the name in the plan."""
+    cluster_id = leading_id(extents)
     return cluster_name(plan.cluster.rpartition("-")[0], cluster_id) if cluster_id else plan.cluster
 
 
@@ -108,9 +113,9 @@ def is_running(context: Context, member: PlanMember) -> bool:
     return bool(context.host(member).call(processes.holders_of, folders_of(member)))
 
 
-def _has_files(context: Context, member: PlanMember, folder: str) -> bool:
+def _has_files(context: Context, member: PlanMember, directory: str) -> bool:
     try:
-        return bool(context.host(member).call(files.names_in, Path(folder)))
+        return bool(context.host(member).call(files.names_in, Path(directory)))
     except UNREADABLE:
         return True
 
@@ -118,17 +123,17 @@ def _has_files(context: Context, member: PlanMember, folder: str) -> bool:
 def _current(context: Context, member: PlanMember, *, verify: bool) -> Holding:
     host = context.host(member)
     try:
-        answers = member_status.answers(host, member.config.endpoint)
-        status = member_status.ask(host, member.config, context.tools(member)) if answers else None
+        responds = member_status.answers(host, member.config.endpoint)
+        status = member_status.ask(host, member.config, context.tools(member)) if responds else None
         served = status if isinstance(status, LiveEvidence) and status.leader else None
         running = served is not None or is_running(context, member)
     except UNREADABLE:
         served, running = None, True
     if served is not None and served.cluster_id:
-        holding = Holding(member=member, cluster_id=served.cluster_id, member_id=served.member_id)
+        extent = Holding(member=member, cluster_id=served.cluster_id, member_id=served.member_id)
     else:  # with authentication enabled, only the WAL shows the cluster id
-        holding = _on_disk(context, member, member.place.data_dir, member.place.wal_dir, verify=verify, running=running)
-    return replace(holding, revision=served.revision, whole=True, exact=True, serving=True) if served else holding
+        extent = _on_disk(context, member, member.place.data_dir, member.place.wal_dir, verify=verify, running=running)
+    return replace(extent, revision=served.revision, whole=True, exact=True, serving=True) if served else extent
 
 
 def _on_disk(
@@ -136,27 +141,27 @@ def _on_disk(
 ) -> Holding:
     host, in_full = context.host(member), verify and not running
     try:
-        db, log, tail = host.call(data_dir_reader.read_member, data_dir, wal_dir, in_full=in_full, live=running)
-        if isinstance(tail, ReplayResult) and tail.doubts and not in_full and not running:
-            db, log, tail = host.call(data_dir_reader.read_member, data_dir, wal_dir, in_full=True)
+        db, wal, replay = host.call(data_dir_reader.read_member, data_dir, wal_dir, in_full=in_full, live=running)
+        if isinstance(replay, ReplayResult) and replay.doubts and not in_full and not running:
+            db, wal, replay = host.call(data_dir_reader.read_member, data_dir, wal_dir, in_full=True)
     except UNREADABLE:
         return Holding(member=member)
-    holding = Holding(member=member)
-    if isinstance(log, LogEvidence):
-        holding = replace(holding, log=log, cluster_id=log.cluster_id, member_id=log.member_id)
+    extent = Holding(member=member)
+    if isinstance(wal, LogEvidence):
+        extent = replace(extent, log=wal, cluster_id=wal.cluster_id, member_id=wal.member_id)
     if not isinstance(db, DbEvidence) or not db.sound:
-        return holding
-    holding = replace(holding, db=db, revision=db.revision, tail=tail if isinstance(tail, ReplayResult) else None)
-    return _with_wal(holding, db, log) if isinstance(log, LogEvidence) else holding
+        return extent
+    extent = replace(extent, db=db, revision=db.revision, tail=replay if isinstance(replay, ReplayResult) else None)
+    return _with_wal(extent, db, wal) if isinstance(wal, LogEvidence) else extent
 
 
-def _with_wal(holding: Holding, db: DbEvidence, log: LogEvidence) -> Holding:
-    """Add the writes that the db has not applied. Without a simulated replay, every entry that may be a write counts."""
-    if (tail := holding.tail) is not None:
-        whole = log.end_is_read and tail.to_index >= log.last_index
-        return replace(holding, revision=tail.revision, whole=whole, exact=whole and not tail.doubts)
+def _with_wal(extent: Holding, db: DbEvidence, log: LogEvidence) -> Holding:
+    """Add the WAL's unapplied writes to the revision. Without a replay result, count every entry that may be a write."""
+    if (replay := extent.tail) is not None:
+        complete = log.end_is_read and replay.to_index >= log.last_index
+        return replace(extent, revision=replay.revision, whole=complete, exact=complete and not replay.doubts)
     first = db.applied_index + 1
     unclassified = max(min(log.classified_above, log.last_index) - db.applied_index, 0)
     writes = count(within(log.possible_writes, first, log.last_index)) + unclassified
-    whole = log.end_is_read and not any(run.last >= first for run in log.unreadable)
-    return replace(holding, revision=db.revision + writes, whole=whole, exact=whole and not writes)
+    complete = log.end_is_read and not any(entries.last >= first for entries in log.unreadable)
+    return replace(extent, revision=db.revision + writes, whole=complete, exact=complete and not writes)

@@ -1,4 +1,4 @@
-"""Tell which runs came after another, and what each of them kept of the cluster's data."""
+"""Determine which runs came after a given run, and how much of the cluster's data each one preserved."""
 
 import contextlib
 from collections import Counter
@@ -32,11 +32,13 @@ _OTHER_TIMELINE = ("divergent-writes-lost", "source-chosen-undecided")
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class LaterRun:
-    """A finished run, as earlier runs need to know it. The defaults stand for a run whose plan or journal is lost.
+    """A summary of a finished run, used to assess earlier runs. The defaults apply if its plan or journal is lost.
 
-    It turned the cluster ``before`` into ``after`` (cluster ids) on ``hosts`` (empty: unknown), and kept its timeline up to
-    revision ``kept``. If ``restores`` names a run, ``kept`` refers to the data that this run's rollback had set aside instead.
-    ``reversible``: it can still be rolled back.
+    - ``before``, ``after``: the cluster ID before and after the run.
+    - ``kept``: the revision up to which the run preserved the cluster's timeline.
+    - ``restores``: the run whose rolled-back data this run restored, if any. ``kept`` then refers to that data.
+    - ``hosts``: the hosts that took part, or empty if unknown.
+    - ``reversible``: whether the run can still be rolled back.
     """
 
     run: str
@@ -56,26 +58,32 @@ class _Found:
 
 
 def is_later(plan: Plan, other: Plan) -> bool:
-    """Return whether ``plan`` came after ``other``. Clocks can be wrong after a power cut, so they only decide when neither
-    plan lists the other, as with plans of 0.2.0."""
+    """Return whether ``plan`` came after ``other``.
+
+    Clocks can be wrong after a power cut, so timestamps are used only if neither plan lists the other as an earlier
+    run. Plans from 0.2.0 have no such list.
+    """
     if other.run in plan.earlier_runs or plan.run in other.earlier_runs:
         return other.run in plan.earlier_runs
     return plan.made > other.made
 
 
 def newest_first(plans: Sequence[Plan]) -> list[Plan]:
-    """Sort plans by :func:`is_later`."""
+    """Return the plans from newest to oldest, as ordered by :func:`is_later`."""
     return sorted(plans, key=lambda plan: sum(is_later(plan, other) for other in plans), reverse=True)
 
 
 def later_runs(journal: Journal) -> list[LaterRun]:
-    """Return the finished recoveries and replacements after this run: newest first, then those whose plans are gone."""
-    own = journal.plan
-    finished = [found for found in _others(journal) if found.finished and not is_power_run(found.run)]
-    plans = newest_first([found.plan for found in finished if found.plan and is_later(found.plan, own)])
-    # Without a plan, only the time in a run's name is left to order it.
-    lost = [found.run for found in finished if not found.plan and found.run not in own.earlier_runs]
-    later = [*(_read(journal, plan) for plan in plans), *(LaterRun(run=run) for run in lost if run > own.run)]
+    """Return the finished recoveries and replacements that came after this run.
+
+    The newest is first. Runs whose plans are gone are at the end.
+    """
+    own_plan = journal.plan
+    finished = [other for other in _others(journal) if other.finished and not is_power_run(other.run)]
+    plans = newest_first([other.plan for other in finished if other.plan and is_later(other.plan, own_plan)])
+    # A run without a plan can be ordered only by the timestamp in its name.
+    lost = [other.run for other in finished if not other.plan and other.run not in own_plan.earlier_runs]
+    later = [*(_read(journal, plan) for plan in plans), *(LaterRun(run=run) for run in lost if run > own_plan.run)]
     known = {run.run for run in later}
     return [*later, *(_recorded(run, facts) for run, facts in journal.superseded.items() if run not in known)]
 
@@ -83,9 +91,9 @@ def later_runs(journal: Journal) -> list[LaterRun]:
 def mark_earlier_runs(journal: Journal) -> None:
     """Record this run in the journals of earlier runs, before its own journal is cleaned up."""
     facts = msgspec.to_builtins(replace(_summary(journal), reversible=False))
-    for found in _others(journal):
-        if found.plan and is_later(journal.plan, found.plan):
-            journal.supersede(found.plan, facts)
+    for other in _others(journal):
+        if other.plan and is_later(journal.plan, other.plan):
+            journal.supersede(other.plan, facts)
 
 
 def _summary(journal: Journal) -> LaterRun:
@@ -111,7 +119,7 @@ def _summary(journal: Journal) -> LaterRun:
 
 
 def _restored_run(snapshot: str) -> str:
-    """Return the run whose rolled-back data a snapshot is, or an empty string."""
+    """Return the run whose rolled-back data is at the path ``snapshot``, or an empty string."""
     for end in (f"/{REPLAYED}", f"/{data_extent.ROLLED_BACK}/member/snap/db"):
         if snapshot.endswith(end):
             return Path(snapshot.removesuffix(end)).name
@@ -119,9 +127,14 @@ def _restored_run(snapshot: str) -> str:
 
 
 def _read(journal: Journal, plan: Plan) -> LaterRun:
-    """Read another run's journal. Its plan came from a host, so only the directories of our own members are read."""
-    ours = {(member.host, member.place.work) for member in journal.plan.members}
-    foreign = {member.host: "not ours" for member in plan.members if (member.host, member.place.work) not in ours}
+    """Summarize another run from its journal.
+
+    Its plan came from an untrusted host, so only the work directories of the current run's members are read.
+    """
+    own_directories = {(member.host, member.place.work) for member in journal.plan.members}
+    foreign = {
+        member.host: "not ours" for member in plan.members if (member.host, member.place.work) not in own_directories
+    }
     try:
         return _summary(journals.of_plan(plan, journal.connections, journal.absent | foreign))
     except (RequorumError, OSError, ValueError):
@@ -136,15 +149,20 @@ def _recorded(run: str, facts: object) -> LaterRun:
 
 
 def _others(journal: Journal) -> list[_Found]:
-    """Return the other runs on the hosts. One has finished if at least half of the hosts that answer and know it say so."""
+    """Return the other runs on the hosts.
+
+    A run counts as finished if at least half of the reachable hosts with a record of it report it as finished.
+    """
     reached = [(host, member) for member in journal.plan.members if (host := journal.host_of(member))]
-    found = [run for runs in parallel_map(lambda at: _runs_on(*at, journal.plan.run), reached) for run in runs]
-    known = Counter(copy.run for copy in found)
-    finished = Counter(copy.run for copy in found if copy.finished)
-    plans = {copy.run: copy.plan for copy in found if copy.plan}
+    host_runs = [
+        run for runs in parallel_map(lambda target: _runs_on(*target, journal.plan.run), reached) for run in runs
+    ]
+    copy_counts = Counter(copy.run for copy in host_runs)
+    finished = Counter(copy.run for copy in host_runs if copy.finished)
+    plans = {copy.run: copy.plan for copy in host_runs if copy.plan}
     return [
         _Found(run=run, plan=plans.get(run) or _local_plan(run), finished=2 * finished[run] >= copies)
-        for run, copies in sorted(known.items(), reverse=True)
+        for run, copies in sorted(copy_counts.items(), reverse=True)
     ]
 
 
@@ -155,11 +173,13 @@ def _local_plan(run: str) -> Plan | None:
         return None
 
 
-def _runs_on(host: Connection, member: PlanMember, but: str) -> list[_Found]:
-    """Return the other runs that keep data beside a member. Of the shutdowns, only those with a snapshot do."""
+def _runs_on(host: Connection, member: PlanMember, excluded_run: str) -> list[_Found]:
+    """Return the other runs that keep data in a member's work directory. A shutdown counts only if it has a snapshot."""
     runs, work = [], Path(member.place.work)
     try:
-        names = [name for name in host.call(files.names_in, work) if name != but and journals.is_run_name(name)]
+        names = [
+            name for name in host.call(files.names_in, work) if name != excluded_run and journals.is_run_name(name)
+        ]
         names = [name for name in names if not is_power_run(name) or host.call(files.there, work / name / back_up.NAME)]
     except (RequorumError, OSError):
         return []  # a rollback must not depend on a failed disk

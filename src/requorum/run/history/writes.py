@@ -1,4 +1,4 @@
-"""Count the writes that clients made on the data that a run put into service. A revision bump is not a write."""
+"""Count the client writes made since a run put its data into service. A revision bump does not count as a write."""
 
 import contextlib
 from collections.abc import Sequence
@@ -21,7 +21,7 @@ UNKNOWN = -1
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Count:
-    """A number of writes, or :data:`UNKNOWN`. It is not ``exact`` if it was estimated from a WAL that could not be replayed."""
+    """A number of writes, or :data:`UNKNOWN`. ``exact`` is false for an estimate from a WAL that could not be replayed."""
 
     writes: int = 0
     exact: bool = True
@@ -33,7 +33,7 @@ class Count:
 
 
 def cluster_id_after(journal: Journal) -> int:
-    """Return the id of the cluster that the run starts, whether or not it has been proven."""
+    """Return the ID of the cluster that the run starts, even if that cluster has not been verified yet."""
     plan = journal.plan
     if proof := verify.STEP.of(journal):
         return int(proof.cluster_id, 16)
@@ -50,19 +50,22 @@ def source_revision(journal: Journal) -> int:
 
 
 def quorum(plan: Plan) -> int:
-    """Return a majority of the members that the run puts into service."""
+    """Return the quorum size for the members that the run puts into service."""
     return majority(len(plan.started) + sum(bool(member.rejoins) for member in plan.members))
 
 
 def may_have_served(context: Context) -> bool:
-    """Return whether clients can have written to data that only this run's members have."""
+    """Return whether clients may have made writes that exist only in the data that this run put into service."""
     if context.plan.kind == "replace member":
-        return False  # only a learner goes: the other members hold every write
+        return False  # a rollback removes only a learner, and the other members have every write
     return any(step.kind in ("configure", "start") for step in context.begun())  # lifting a fence may start etcd
 
 
 def first_revision(context: Context) -> int:
-    """Return the revision at which the run's members started. A client may have written before the proof was taken."""
+    """Return the revision at which the run's members started.
+
+    This can be lower than the verified revision, because clients may have written before the verification.
+    """
     plan, proof = context.plan, verify.STEP.of(context.journal)
     if not may_have_served(context) or (proof and proof.revision == plan.least_revision):
         return plan.least_revision
@@ -77,36 +80,40 @@ def first_revision(context: Context) -> int:
 
 
 def in_service(context: Context, first: int, current: Sequence[Holding]) -> Count:
-    """Count the writes after revision ``first`` in what the members serve or have on disk."""
+    """Count the writes after revision ``first`` in the members' current data, whether live or on disk."""
     if not may_have_served(context):
         return Count()
     expected, started = (0, cluster_id_after(context.journal)), context.plan.started
-    return _count([held for held in current if held.member in started and held.cluster_id in expected], first)
+    return _count([extent for extent in current if extent.member in started and extent.cluster_id in expected], first)
 
 
 def set_aside(context: Context, first: int, kept: Sequence[Holding]) -> Count:
-    """Count the writes after revision ``first`` in what a rollback has set aside. Zero is returned only if it is certain."""
+    """Count the writes after revision ``first`` in the data that a rollback set aside. A count of zero is certain."""
     if not kept or not may_have_served(context):
         return Count()
     if data_extent.leading_id(kept) not in (0, cluster_id_after(context.journal)):
         return Count(writes=UNKNOWN, exact=False)  # another cluster's revisions include its own bump
-    counted, whole = _count(kept, first), sum(held.whole for held in kept)
-    if not counted.writes and whole < min(len(kept), quorum(context.plan)):
+    counted, complete_count = _count(kept, first), sum(extent.whole for extent in kept)
+    if not counted.writes and complete_count < min(len(kept), quorum(context.plan)):
         return Count(writes=UNKNOWN, exact=False)
     if context.plan.kind == "start as is" and 0 <= counted.writes < context.journal.discarded:
         return Count(writes=context.journal.discarded)  # counted while the copies still showed the first revision
     return counted
 
 
-def _count(held: Sequence[Holding], first: int) -> Count:
-    newest = max(held, key=lambda holding: (holding.revision, holding.exact), default=None)
+def _count(extents: Sequence[Holding], first: int) -> Count:
+    newest = max(extents, key=lambda extent: (extent.revision, extent.exact), default=None)
     if newest is None or not newest.revision:
         return Count(writes=UNKNOWN, exact=False)
     return Count(writes=max(newest.revision - first, 0), exact=newest.exact)
 
 
 def _restored_revision(context: Context) -> int:
-    """etcdutl bumps the revision of the last record, which is below the db's if that was compacted at its very end."""
+    """Return the revision of the restored db, including the bump.
+
+    etcdutl adds the bump to the revision of the last record. That can be lower than the db's revision if the db was
+    compacted at its latest revision.
+    """
     plan = context.plan
     builder = next((member for member in data_extent.reachable(context) if member.name == plan.source_on), None)
     if plan.bump and builder is not None:

@@ -1,7 +1,7 @@
-"""The facts of a run, as the environment variables of its hooks.
+"""Build the environment variables that describe a run to its hooks.
 
-``REQUORUM_COMMAND_OPTION`` sets an option of the CLI, and a hook may call requorum. No command is named ``hook``, so the
-prefix here sets nothing.
+Variables named ``REQUORUM_<COMMAND>_<OPTION>`` set CLI options, and a hook may call requorum. No command is named
+``hook``, so the prefix ``REQUORUM_HOOK_`` cannot set an option by accident.
 """
 
 import re
@@ -14,7 +14,7 @@ from requorum.warning_codes import WarningCode
 
 PREFIX = "REQUORUM_HOOK_"
 MARKER = f"{PREFIX}RUN"
-"""Set in every process that a hook starts."""
+"""The environment variable that identifies processes started by a hook."""
 _UNSAFE = re.compile(r"[^A-Za-z0-9._:/+@-]")
 _MAX_LENGTH = 200
 _UNCOUNTED: tuple[WarningCode, ...] = (
@@ -23,14 +23,17 @@ _UNCOUNTED: tuple[WarningCode, ...] = (
     "seen-revision-lost",
     "v2-keys-dropped",
 )
-"""Warnings about writes that a plan's bound may not include."""
+"""Codes of warnings about lost writes that the plan's upper bound on the loss may not include."""
 
 
 def environment(journal: Journal, hook: str) -> dict[str, str]:
-    """Return the variables; one that is unknown is empty. Hosts supply some of the values, so all are sanitized."""
+    """Return the environment variables for a hook, with empty strings for unknown values.
+
+    All values are sanitized, because some come from the hosts.
+    """
     plan = journal.plan
-    back = verify_startup.STEP.of(journal)
-    proof = back.proof if back else verify.STEP.of(journal)
+    startup_check = verify_startup.STEP.of(journal)
+    proof = startup_check.proof if startup_check else verify.STEP.of(journal)
     loss, lost_max = _loss(journal)
     facts = {
         "NAME": hook,

@@ -1,7 +1,7 @@
-"""Journal the hooks of a run, and keep their output apart from the journal.
+"""Record a run's hooks in its journal, and store their output separately.
 
-These lines are written and read only on the operator's machine: a host could otherwise have a hook skipped. They hold a hook's
-name and a digest of its command, never the command or its output.
+Hook lines are written and read only on the operator's machine, so that a host cannot cause a hook to be skipped. They
+contain the hook's name and a digest of its command, never the command or its output.
 """
 
 import contextlib
@@ -20,17 +20,17 @@ SUCCEEDED = "succeeded"
 
 
 def begin(journal: Journal, hook: Hook, host: str) -> None:
-    """Record that a hook starts; raises RequorumError if the journal cannot be written."""
+    """Record the start of a hook. Raise RequorumError if the journal cannot be written."""
     journal.write(BEGIN, here_only=True, hook=hook.name, digest=_digest(hook), host=host)
 
 
 def end(journal: Journal, hook: Hook, state: str, status: int | None) -> None:
-    """Record how a hook ended; raises RequorumError if the journal cannot be written."""
+    """Record the outcome of a hook. Raise RequorumError if the journal cannot be written."""
     journal.write(END, here_only=True, hook=hook.name, digest=_digest(hook), state=state, status=status)
 
 
 def has_succeeded(journal: Journal, hook: Hook) -> bool:
-    """Return whether the last attempt of a hook succeeded, with the command and the place that it has now."""
+    """Return whether a hook's last attempt succeeded, and its command and ``run_on`` have not changed since."""
     return _successes(journal).get(hook.name) == _digest(hook)
 
 
@@ -41,9 +41,10 @@ def pending(journal: Journal) -> tuple[str, ...]:
 
 
 def due(journal: Journal) -> set[str]:
-    """Return the hooks that this machine has tried, and those of the plan if it finished the run or tried any.
+    """Return the names of the hooks that this machine is responsible for.
 
-    Of a run that another machine finished, this one cannot tell whether its hooks ran.
+    If this machine finished the run or attempted any hook, these are all planned and attempted hooks. Otherwise there
+    are none, because it cannot know whether another machine ran them.
     """
     lines = list(_lines(journal))
     tried = {str(line.get("hook")) for line in lines if line.get("event") == BEGIN}
@@ -53,7 +54,7 @@ def due(journal: Journal) -> set[str]:
 
 
 def left(journal: Journal) -> set[str]:
-    """Return the hooks that are :func:`due` and have not succeeded."""
+    """Return the names of the hooks that this machine is responsible for and that have not succeeded."""
     return due(journal) - set(_successes(journal))
 
 
@@ -70,7 +71,7 @@ def _successes(journal: Journal) -> dict[str, str]:
 
 
 def _lines(journal: Journal) -> Iterator[dict[str, Any]]:
-    """Yield the readable lines that this machine wrote."""
+    """Yield the valid lines of the local journal file."""
     with contextlib.suppress(OSError):
         for raw in files.read_file(journal.path).splitlines():
             with contextlib.suppress(ValueError):
@@ -83,14 +84,17 @@ def _digest(hook: Hook) -> str:
 
 
 def keep_output(journal: Journal, hook: Hook, output: str) -> str:
-    """Replace the private file with a hook's output; return its path, or "" if there is no output or no space."""
+    """Save a hook's output to a private file, replacing any earlier output.
+
+    Return the path, or an empty string if there is no output or the file cannot be written.
+    """
     path = _output_folder(journal) / f"{hook.name}.log"
-    shown = "".join(char if char.isprintable() or char in "\n\t" else "\ufffd" for char in output)  # safe to cat
+    sanitized = "".join(char if char.isprintable() or char in "\n\t" else "\ufffd" for char in output)  # safe to cat
     with contextlib.suppress(OSError):
         path.unlink(missing_ok=True)
         if output:
             files.make_dir(path.parent)
-            files.write_durably(path, shown.encode())
+            files.write_durably(path, sanitized.encode())
             return str(path)
     return ""
 

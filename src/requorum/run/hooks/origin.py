@@ -1,7 +1,7 @@
-"""Remember which of the operator's inventories has the hooks of a run.
+"""Record which inventory defines the hooks of a run, so that ``resume RUN`` and ``hooks RUN`` work without -i.
 
-A plan is copied to the hosts and may be fetched from them, so it neither supplies a hook's command nor names the inventory.
-Only this record does, and it never leaves the operator's machine. It lets ``resume RUN`` and ``hooks RUN`` work without -i.
+A plan is copied to the hosts and may be fetched from them, so it is not trusted to supply hook commands or to name the
+inventory. This record never leaves the operator's machine.
 """
 
 import contextlib
@@ -20,7 +20,7 @@ from requorum.state import state_folder
 
 
 def with_hooks(plan: Plan, inventory: Inventory) -> Plan:
-    """List the inventory's hooks in a new plan, for display, and remember the inventory."""
+    """Return the plan with the inventory's hooks added for display, and record which inventory they came from."""
     remember(plan.run, inventory)
     listed = tuple(
         PlanHook(name=hook.name, run_on=hook.run_on, seconds=hook.seconds, command=hook.command)
@@ -30,12 +30,15 @@ def with_hooks(plan: Plan, inventory: Inventory) -> Plan:
 
 
 def without_commands(plan: Plan) -> Plan:
-    """Return the plan as a run stores it. Hosts and evidence files get a copy, and an argument may be confidential."""
+    """Return the plan without its hook commands, for storage.
+
+    The plan is copied to hosts and evidence files, and a hook's arguments may be confidential.
+    """
     return replace(plan, hooks=tuple(replace(hook, command=()) for hook in plan.hooks))
 
 
 def remember(run: str, inventory: Inventory) -> None:
-    """Record the inventory of a run if it has hooks. A failure only means that a later command needs -i."""
+    """Record a run's inventory if it defines hooks. Write errors are ignored; later commands then need -i."""
     if inventory.after_recovery.hooks and is_run_name(run):
         with contextlib.suppress(OSError):
             files.make_dir(_path(run).parent)
@@ -43,7 +46,7 @@ def remember(run: str, inventory: Inventory) -> None:
 
 
 def recall(run: str) -> Origin | None:
-    """Return what :func:`remember` recorded, if anything."""
+    """Return the inventory reference that :func:`remember` recorded for a run, or None."""
     try:
         return decoding.from_json(files.read_file(_path(run)), Origin) if is_run_name(run) else None
     except (OSError, ValueError, msgspec.DecodeError):

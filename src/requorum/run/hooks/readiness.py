@@ -1,4 +1,4 @@
-"""Tell whether a cluster is ready for its hooks: its API servers are ready or, without Kubernetes, etcd answers."""
+"""Check whether hooks can run: the API servers must be ready or, without Kubernetes, etcd must respond."""
 
 import os
 from dataclasses import dataclass
@@ -16,35 +16,40 @@ API_SERVER = controlplane.PROGRAMS[0]
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Readiness:
-    """``obstacle`` is why hooks must wait, or empty. ``ready`` are the hosts whose API server is ready."""
+    """The result of a readiness probe.
+
+    - ``obstacle``: why the hooks must wait, or empty if they can run.
+    - ``ready``: the hosts whose API server is ready.
+    """
 
     obstacle: str = ""
     ready: tuple[str, ...] = ()
 
 
 def look(journal: Journal, connections: Connections, *, need_all: bool) -> Readiness:
-    """Probe once. One ready API server is enough unless ``need_all``.
+    """Check once whether the cluster is ready for hooks. One ready API server is enough unless ``need_all`` is set.
 
-    Even then, hosts that do not answer or whose member stays fenced are not waited for: they stay down until they are replaced.
+    Even ``need_all`` ignores hosts that are unreachable or whose member remains fenced, because they stay down until
+    they are replaced.
     """
     plan = journal.plan
     reachable = set(connections.names()) - journal.absent.keys()
     servers = [host for host in plan.hosts if _has_server(host)]
     if not servers:
         members = [member for member in plan.started if member.host in reachable]
-        answers = parallel_map(lambda member: _listens(connections[member.host], member.config.endpoint), members)
-        return Readiness(obstacle="" if any(answers) else "no etcd member answers")
-    asked = [host for host in servers if host.name in reachable]
-    answered = parallel_map(lambda host: _why_not_ready(connections[host.name], host), asked)
-    faults = {host.name: why for host, why in zip(asked, answered, strict=True) if why}
-    ready = tuple(host.name for host in asked if host.name not in faults)
+        listening = parallel_map(lambda member: _listens(connections[member.host], member.config.endpoint), members)
+        return Readiness(obstacle="" if any(listening) else "no etcd member is responding")
+    probed = [host for host in servers if host.name in reachable]
+    reasons = parallel_map(lambda host: _why_not_ready(connections[host.name], host), probed)
+    faults = {host.name: reason for host, reason in zip(probed, reasons, strict=True) if reason}
+    ready = tuple(host.name for host in probed if host.name not in faults)
     down = {member.host for member in plan.members if member not in plan.started and not member.rejoins}
     blocking = [name for name in faults if not ready or (need_all and name not in down)]
     if blocking:
         return Readiness(
             obstacle="; ".join(f"the API server on {name} is not ready: {faults[name]}" for name in blocking)
         )
-    return Readiness(obstacle="" if ready else "no host with an API server answers", ready=ready)
+    return Readiness(obstacle="" if ready else "no API server host is reachable", ready=ready)
 
 
 def _has_server(host: PlanHost) -> bool:
@@ -74,7 +79,7 @@ def _why_not_ready(connection: Connection, host: PlanHost) -> str:
 
 
 def _ready_url_of_process(connection: Connection) -> str:
-    """Return the /readyz URL of an API server that a unit runs; empty if no such process is in the host's network."""
+    """Return the /readyz URL of an API server run by systemd, or an empty string if none uses the host network."""
     for command in connection.call(processes.commands):
         if command.on_host and os.path.basename(command.words[0]) == API_SERVER:
             flags = settings.from_flags(command.words)

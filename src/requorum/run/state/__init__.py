@@ -1,1 +1,1 @@
-"""What a run stores: its journal and its locks."""
+"""The persistent state of a run: its journal and locks."""

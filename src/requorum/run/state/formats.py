@@ -1,4 +1,4 @@
-"""The schema names of the files that a run keeps. A file or journal line without a name is version 1."""
+"""Schema names for a run's stored files. A file or journal line without a schema name is treated as version 1."""
 
 from collections.abc import Mapping
 
@@ -19,5 +19,6 @@ def require(document: Mapping[str, object], schema: str, where: str) -> None:
     if not matches(document, schema):
         raise UsageError(
             f"{where} has the schema {str(document.get('schema'))[:80]!r}, but this version reads only {schema}",
-            hint="leave the file as it is, and rerun the command with the release that wrote it or a later one",
+            hint="leave the file unchanged, and rerun the command with the requorum version that wrote it, or "
+            "a later one",
         )

@@ -1,7 +1,8 @@
-"""The journal of a run: one JSON line before each action and one after it, each on disk before anything goes on.
+"""The journal of a run: one JSON line before and after each action, synced to disk before the run continues.
 
-It lies in the operator's state folder, and each member's part also on that member, beside the files that the run set
-aside there. A host is believed about itself: what one of them says of another, or alone of the cluster, does not count.
+The journal is in the operator's state directory. Each member's lines are also stored on its host, next to the files
+that the run set aside. A host is trusted only about itself: its lines about other members are ignored, and cluster-wide
+lines need a majority.
 """
 
 import datetime
@@ -37,15 +38,15 @@ BEGIN, DONE, FAILED, UNDONE = "begin", "done", "failed", "undone"
 FINISHED, ROLLING_BACK, ROLLED_BACK = "finished", "rolling back", "rolled back"
 LEFT_OUT, DISCARDING, SUPERSEDED = "left out", "discarding", "superseded"
 ROOM = 1 << 20
-"""Bytes to which a journal may grow whatever fills the disk: its longest lines, decision and proof, have some kilobytes."""
+"""Bytes reserved so that a journal can grow even on a full disk. The longest lines are a few kilobytes."""
 R = TypeVar("R")
 _ONE_WAY = ("", FINISHED, ROLLING_BACK, ROLLED_BACK)
-"""A run's state never goes back: of what several machines wrote down, the furthest counts, in whatever order it is read."""
+"""The states of a run, in order. A run only moves forward, so if journals disagree, the most advanced state wins."""
 
 
 @functools.cache
 def operator_here() -> str:
-    """Who runs this, as ``user@machine``; under sudo, who called that."""
+    """Return the current operator as ``user@machine``. Under sudo, the user is the one who invoked sudo."""
     try:
         user = os.environ.get("SUDO_USER") or getpass.getuser()
     except (KeyError, OSError):
@@ -55,13 +56,17 @@ def operator_here() -> str:
 
 @dataclass(slots=True)
 class Journal:
-    """An open journal and what it says so far.
+    """An open journal and the state that it has recorded so far.
 
-    ``plan`` is the one in force: what the operator ``agreed`` to, until the fenced disks were read again. ``absent`` are hosts
-    that cannot be asked now, and why; ``left_out`` those without which the run goes on for good. ``operators`` says when each
-    ``user@machine`` first wrote to it, ``reached`` when each kind of event first came. ``discarded`` are the writes that a
-    rollback was allowed to take out of service. ``successor`` is the run that has taken this one over, and so ended it.
-    ``superseded`` has the later runs that have been cleaned up, each with what it recorded here.
+    - ``plan``: the effective plan, which the re-survey after fencing may update.
+    - ``agreed``: the plan that the operator originally approved.
+    - ``discarded``: the number of writes that a rollback was allowed to take out of service.
+    - ``successor``: the run that took over from this one, and thereby ended it.
+    - ``superseded``: summaries of later runs that have been cleaned up, by run name.
+    - ``operators``: the time of the first line from each ``user@machine``.
+    - ``reached``: the time of the first event of each kind.
+    - ``absent``: the hosts that are currently unavailable, with the reasons.
+    - ``left_out``: the hosts that are permanently excluded from the run, with the reasons.
     """
 
     folder: Path
@@ -86,13 +91,13 @@ class Journal:
 
     @property
     def path(self) -> Path:
-        """The file."""
+        """The path of the journal file on this machine."""
         return self.folder / "journal.jsonl"
 
     def write(self, event: str, step: str = "", member: str = "", *, here_only: bool = False, **more: Any) -> None:
-        """Append one line, durable, here and on the member that it is about; on all where it is about the cluster.
+        """Durably append a line to the local journal and to the copy on ``member``, or on all members if none is given.
 
-        ``here_only``: nothing is written on any member, because they are not locked yet.
+        ``local_only`` skips the members' copies, for example because the members are not locked yet.
         """
         stamp = datetime.datetime.now(datetime.UTC).isoformat(timespec="milliseconds")
         line = {"at": stamp, "event": event, "step": step, "member": member, "by": operator_here(), **more}
@@ -102,25 +107,31 @@ class Journal:
         except OSError as err:
             raise _not_kept(self.path, err) from err
 
-        def keep(holder: PlanMember) -> None:
+        def append_on(recipient: PlanMember) -> None:
             try:
-                if host := self.host_of(holder):
-                    host.call(append_only.append_if_there, _beside(holder, self.plan.run), raw)
+                if host := self.host_of(recipient):
+                    host.call(append_only.append_if_there, _beside(recipient, self.plan.run), raw)
             except (RequorumError, OSError) as err:
-                nothing_moves_there = event == UNDONE and isinstance(err, OSError) and err.errno == errno.EROFS
-                if member and not nothing_moves_there:
+                undo_on_read_only_disk = event == UNDONE and isinstance(err, OSError) and err.errno == errno.EROFS
+                if member and not undo_on_read_only_disk:
                     raise
 
-        parallel_map(keep, [holder for holder in self.plan.members if not here_only and member in ("", holder.name)])
+        parallel_map(
+            append_on,
+            [recipient for recipient in self.plan.members if not here_only and member in ("", recipient.name)],
+        )
         self._take(line)
 
     def succeed(self, earlier: str, member: PlanMember) -> None:
-        """Write into the journal of a shutdown or a startup that this run has taken it over; the same line on every host."""
+        """Record in the journal of an earlier shutdown or startup that this run took over from it.
+
+        The line is identical on every host, so that the copies can form a majority.
+        """
         line = {"at": self.plan.made, "event": FINISHED, "step": "", "member": "", "successor": self.plan.run}
         self._add_to(earlier, [member], line)
 
     def supersede(self, earlier: Plan, facts: Any) -> None:
-        """Write into the journal of an earlier run that this one came after it; the same line on every host."""
+        """Record in the journal of an earlier run that this run came after it. The line is identical on every host."""
         line = {"at": earlier.made, "event": SUPERSEDED, "step": "", "member": "", "run": self.plan.run, "facts": facts}
         self._add_to(earlier.run, self.plan.members, line)
 
@@ -132,7 +143,7 @@ class Journal:
         append_only.append_if_there(self.folder.with_name(run) / self.path.name, raw)
 
     def host_of(self, member: PlanMember) -> Connection | None:
-        """The way to a member's host; None where it cannot be asked, or is another machine and no connection was made."""
+        """Return the connection to a member's host, or None if the host is unavailable, or remote and not connected."""
         if member.host in self.absent:
             return None
         if self.connections is not None and member.host in self.connections.names():
@@ -140,12 +151,15 @@ class Journal:
         return LocalConnection(member.host) if self.plan.host(member.host).address.local else None
 
     def leave_out(self, hosts: Mapping[str, str]) -> None:
-        """Go on without some hosts, each with the reason; it is written down once the others are locked."""
+        """Exclude hosts from the run. ``hosts`` maps each name to the reason.
+
+        The exclusion is written to the journal later, once the remaining members are locked.
+        """
         self.left_out.update(hosts)
         self._settle()
 
     def reserve(self) -> None:
-        """Keep room for the rest of the run."""
+        """Reserve disk space for the rest of the journal."""
         try:
             append_only.reserve(self.path, ROOM // 32 if self.plan.switches else ROOM)
         except OSError as err:
@@ -153,13 +167,13 @@ class Journal:
 
     def _take(self, line: dict[str, Any]) -> None:
         event, step = line.get("event"), str(line.get("step", ""))
-        if event == SUPERSEDED:  # written by another run, so it is no sign of this one
+        if event == SUPERSEDED:  # written by another run, so it is not activity of this run
             self.superseded[str(line.get("run"))] = line.get("facts")
             return
-        when = str(line.get("at", ""))
-        self.last_sign = max(self.last_sign, when)
-        for firsts, key in ((self.operators, str(line.get("by", ""))), (self.reached, str(event))):
-            firsts[key] = min(firsts.get(key, when), when)
+        timestamp = str(line.get("at", ""))
+        self.last_sign = max(self.last_sign, timestamp)
+        for first_times, key in ((self.operators, str(line.get("by", ""))), (self.reached, str(event))):
+            first_times[key] = min(first_times.get(key, timestamp), timestamp)
         if event == BEGIN:
             self.begun.add(step)
         elif event == DONE:
@@ -178,14 +192,17 @@ class Journal:
             self.successor = str(line.get("successor", self.successor))
 
     def _settle(self) -> None:
-        """Put what was decided last in force."""
-        seen = self.done.get(self._last_look)
-        plan = self.agreed if seen is None else in_force(self.agreed, _typed(seen, LastLook, self._last_look))
+        """Recompute the effective plan from the latest re-survey and the excluded hosts."""
+        resurvey = self.done.get(self._last_look)
+        plan = self.agreed if resurvey is None else in_force(self.agreed, _typed(resurvey, LastLook, self._last_look))
         self.plan = without(plan, self.left_out)
 
     def result(self, kind: StepKind, target: str, of: type[R]) -> R | None:
-        """What a step came to, by its kind and its member or host (empty where it is the cluster's); None where it is not done.
-        Raises UsageError where it cannot be read."""
+        """Return the recorded result of a step, or None if the step has not completed.
+
+        ``target`` is the step's member or host, or empty for a cluster-wide step. Raise UsageError if the result cannot
+        be decoded.
+        """
         for phase in self.plan.phases:
             for step in phase.steps:
                 if step.kind == kind and step.who == target and step.id in self.done:
@@ -194,27 +211,27 @@ class Journal:
 
     @property
     def _last_look(self) -> str:
-        """The id of the step that decides what is in force; empty in a run without one."""
+        """The ID of the re-survey step, or an empty string if the run has none."""
         steps = (step for phase in self.agreed.phases for step in phase.steps)
         return next((step.id for step in steps if step.kind == "look again"), "")
 
     @property
     def decision(self) -> Decision | None:
-        """What the last look decided; None before it, and in a run of a version that did not write it down."""
-        seen = self.result("look again", "", LastLook)
-        return seen.decision if seen is not None else None
+        """The decision of the re-survey, or None if it has not run or an older version did not record it."""
+        resurvey = self.result("look again", "", LastLook)
+        return resurvey.decision if resurvey is not None else None
 
 
 def _encoded(line: Line) -> bytes:
-    """Each line names its schema, because several releases may append to one journal."""
+    """Encode a journal line. Each line includes its schema, because different releases may append to one journal."""
     return json.dumps({**line, "schema": formats.JOURNAL}, separators=(",", ":")).encode() + b"\n"
 
 
-def _typed(written: Any, of: type[R], step: str) -> R:
+def _typed(stored: Any, result_type: type[R], step: str) -> R:
     try:
-        return decoding.from_builtins(written, of)
+        return decoding.from_builtins(stored, result_type)
     except msgspec.ValidationError as err:
-        raise UsageError(f"what the journal says of {step} cannot be read: {err}") from err
+        raise UsageError(f"cannot read the result of step '{step}' from the journal: {err}") from err
 
 
 def _beside(member: PlanMember, run: str) -> Path:
@@ -222,78 +239,80 @@ def _beside(member: PlanMember, run: str) -> Path:
 
 
 def create(plan: Plan, connections: Connections | None = None) -> Journal:
-    """Start the journal of a new run."""
-    folder = state_folder() / "runs" / plan.run
-    journal = Journal(folder=folder, plan=plan, connections=connections)
+    """Create the journal of a new run."""
+    directory = state_folder() / "runs" / plan.run
+    journal = Journal(folder=directory, plan=plan, connections=connections)
     try:
-        files.make_dir(folder)
-        files.write_durably(folder / "plan.json", msgspec.json.encode(plan))
+        files.make_dir(directory)
+        files.write_durably(directory / "plan.json", msgspec.json.encode(plan))
         journal.reserve()
-        files.fsync_dir(folder)
+        files.fsync_dir(directory)
     except OSError as err:
-        raise _not_kept(folder, err) from err
+        raise _not_kept(directory, err) from err
     return journal
 
 
 def _not_kept(path: Path, err: OSError) -> RequorumError:
     return RequorumError(
-        f"{err.filename or path}: {err.strerror}: the run's journal cannot be kept",
-        hint="make room there, or name another folder with REQUORUM_STATE_DIR (a run that has begun is then taken up from its "
-        "hosts: -i INVENTORY)",
+        f"cannot write the run's journal: {err.filename or path}: {err.strerror}",
+        hint="free up space on that disk, or set REQUORUM_STATE_DIR to another directory (if the run has "
+        "already started, also pass `-i INVENTORY` to load it from its hosts)",
     )
 
 
 def is_run_name(name: str) -> bool:
-    """Whether a run can be called that: it names a folder."""
+    """Return whether ``name`` is a valid run name, and therefore safe to use as a directory name."""
     return bool(_RUN_NAME.fullmatch(name))
 
 
 def known_here(run: str) -> bool:
-    """Whether this machine has the run's plan."""
+    """Return whether this machine has the run's plan."""
     return is_run_name(run) and (state_folder() / "runs" / run / "plan.json").is_file()
 
 
 def adopt(plan: Plan) -> None:
-    """Keep a plan here that was taken up from its hosts, so that its run can go on from this machine."""
-    folder = state_folder() / "runs" / plan.run
-    files.make_dir(folder)
-    append_only.append_durably(folder / "journal.jsonl", b"")
-    files.write_durably(folder / "plan.json", msgspec.json.encode(plan))
+    """Store a plan that was fetched from the hosts, so that this machine can continue its run."""
+    directory = state_folder() / "runs" / plan.run
+    files.make_dir(directory)
+    append_only.append_durably(directory / "journal.jsonl", b"")
+    files.write_durably(directory / "plan.json", msgspec.json.encode(plan))
 
 
 def load_plan(run: str) -> Plan:
-    """The plan of a run that was begun here."""
-    folder = _folder_of(run)
+    """Load a run's plan from the state directory on this machine."""
+    directory = _folder_of(run)
     try:
-        plan = codec.decode(files.read_file(folder / "plan.json"), Plan)
+        plan = codec.decode(files.read_file(directory / "plan.json"), Plan)
     except OSError as err:
-        raise _unreadable(folder / "plan.json", err.strerror or str(err)) from err
+        raise _unreadable(directory / "plan.json", err.strerror or str(err)) from err
     except UsageError as err:
-        raise _unreadable(folder / "plan.json", err.message) from err
+        raise _unreadable(directory / "plan.json", err.message) from err
     if plan.run != run:
-        raise _unreadable(folder / "plan.json", f"it is the plan of run {plan.run}")
+        raise _unreadable(directory / "plan.json", f"the plan belongs to a different run, {plan.run}")
     return plan
 
 
 def _folder_of(run: str) -> Path:
-    folder = state_folder() / "runs" / run
-    if is_run_name(run) and not folder.is_dir() and (state_folder() / "records" / run).is_dir():
+    directory = state_folder() / "runs" / run
+    if is_run_name(run) and not directory.is_dir() and (state_folder() / "records" / run).is_dir():
         raise UsageError(
-            f"there is no run {run} here any more: it was cleaned up", hint=f"requorum runs {run} shows its record"
+            f"run {run} has been cleaned up and no longer exists on this machine",
+            hint=f"use `requorum runs {run}` to see its record",
         )
-    if not is_run_name(run) or not folder.is_dir():
+    if not is_run_name(run) or not directory.is_dir():
         raise UsageError(
-            f"there is no run {run} here",
-            hint="requorum runs lists the runs on this machine; with -i INVENTORY the same command takes it up from its hosts",
+            f"run {run} was not found on this machine",
+            hint="use `requorum runs` to list the runs on this machine, or add `-i INVENTORY` to load the run "
+            "from its hosts",
         )
-    return folder
+    return directory
 
 
 def load(run: str, connections: Connections | None = None, absent: Mapping[str, str] | None = None) -> Journal:
-    """Open the journal of a run that was begun; raises UsageError when there is none, or it cannot be read.
+    """Open the journal of an existing run. Raise UsageError if it is missing or unreadable.
 
-    What the members keep of it beside their data is read too, but on hosts that are ``absent``: a line that is lost here may be
-    there, and another machine may have gone on with the run.
+    The members' copies are also read, except on ``absent`` hosts. They may contain lines that were lost locally, or
+    that another machine wrote when it continued the run.
     """
     return of_plan(load_plan(run), connections, absent)
 
@@ -304,47 +323,52 @@ def of_plan(
     absent: Mapping[str, str] | None = None,
     folder: Path | None = None,
 ) -> Journal:
-    """Read a run's journal as :func:`load` does. The run need not be known on this machine.
+    """Open the journal for ``plan`` like :func:`load`, even if this machine has no record of the run.
 
-    ``folder`` has this machine's part of the journal, if that is not among the open runs.
+    ``directory`` overrides the location of the local journal file.
     """
     run, folder = plan.run, folder or state_folder() / "runs" / plan.run
     journal = Journal(folder=folder, plan=plan, connections=connections, absent=dict(absent or {}))
-    kept: dict[str, list[Line]] = {}
+    member_lines: dict[str, list[Line]] = {}
     for member in journal.plan.members:
         host, path = journal.host_of(member), _beside(member, run)
         try:
             if host is not None and host.call(files.there, path):
-                kept[member.name] = _lines(host.call(files.read_file, path), f"{member.host}:{path}")
+                member_lines[member.name] = _lines(host.call(files.read_file, path), f"{member.host}:{path}")
         except UsageError:
             raise
         except (RequorumError, OSError) as err:
             journal.absent[member.host] = f"{path} cannot be read: {err}"
-    for line in believed(kept, len(kept), {member.name: member.host for member in journal.plan.members}):
+    for line in believed(
+        member_lines, len(member_lines), {member.name: member.host for member in journal.plan.members}
+    ):
         journal._take(line)
     try:
-        own = files.read_file(journal.path)
+        local_content = files.read_file(journal.path)
     except FileNotFoundError:
-        own = b""  # moved away because it was damaged: the hosts' own are left
+        local_content = b""  # a damaged journal may have been moved away; the hosts' copies remain
     except OSError as err:
         raise _unreadable(journal.path, err.strerror or str(err)) from err
-    for line in _lines(own, str(journal.path)):
+    for line in _lines(local_content, str(journal.path)):
         journal._take(line)
     return journal
 
 
-def _unreadable(path: Path | str, why: str) -> UsageError:
+def _unreadable(path: Path | str, reason: str) -> UsageError:
     return UsageError(
-        f"{path} cannot be read: {why}",
-        hint="what the run set aside is kept beside each member's data, in DATA-DIR.requorum; nothing of it is lost",
+        f"{path} cannot be read: {reason}",
+        hint="none of the data that the run set aside is lost; it is kept next to each member's data dir, in "
+        "DATA-DIR.requorum",
     )
 
 
 def _lines(raw: bytes, path: str) -> list[Line]:
-    """A journal's whole lines. The last one, when a power cut left it half written, is passed over; a cut can also leave a file
-    of the right size without its content."""
-    whole = raw[: raw.rfind(b"\n") + 1].splitlines() if raw.strip(b"\0") else []
-    return [_parsed(text, path, number) for number, text in enumerate(whole, 1)]
+    """Parse the complete lines of a journal.
+
+    A power cut can leave a partial last line, or a file that contains only zero bytes. Both are ignored.
+    """
+    complete_lines = raw[: raw.rfind(b"\n") + 1].splitlines() if raw.strip(b"\0") else []
+    return [_parsed(text, path, number) for number, text in enumerate(complete_lines, 1)]
 
 
 def _parsed(raw: bytes, path: str, number: int) -> Line:
@@ -354,23 +378,23 @@ def _parsed(raw: bytes, path: str, number: int) -> Line:
         line = None
     if isinstance(line, dict):
         formats.require(line, formats.JOURNAL, f"line {number} of {path}")
-        line.pop("schema", None)  # copies of a line are compared, whichever release wrote them
+        line.pop("schema", None)  # copies of a line must compare equal, whichever release wrote them
         if all(isinstance(line.get(key), str) for key in ("at", "event", "step")):
             return line
     file = path.rpartition(":")[2]
     raise UsageError(
-        f"{path}: line {number} is no line of a journal",
-        hint=f"mv {quote(file)} {quote(file)}.damaged, and type the command again: the run then goes by its other "
-        "journals, here and beside each member's data",
+        f"{path}: line {number} is not a valid journal line",
+        hint=f"run `mv {quote(file)} {quote(file)}.damaged` and rerun the command; requorum will then use the "
+        "remaining copies of the journal, on this machine and on the members",
     )
 
 
 def all_runs() -> tuple[list[Journal], list[str]]:
-    """Every run on this machine, oldest first, and why those that cannot be read cannot."""
-    folder = state_folder() / "runs"
+    """Return the journals of all runs on this machine, oldest first, and an error message for each unreadable run."""
+    directory = state_folder() / "runs"
     journals: list[Journal] = []
     faults: list[str] = []
-    for path in sorted(folder.iterdir()) if folder.is_dir() else []:
+    for path in sorted(directory.iterdir()) if directory.is_dir() else []:
         try:
             journals.append(load(path.name))
         except UsageError as err:

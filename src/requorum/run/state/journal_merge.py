@@ -1,8 +1,8 @@
-"""What is believed of the journals that the members' hosts keep. Pure.
+"""Merge the journal copies from the members' hosts, keeping only the lines that can be trusted.
 
-A host is believed about itself only: what was done there, its own journal says. What is said of the whole cluster (what the
-last look decided, that the run is finished or rolled back) goes for all, so that most of them must say it alike. A line that
-fewer have was written when the machine that led the run died, and nothing followed from it; or it is a lie.
+A host is trusted only about its own steps. A cluster-wide line, such as the re-survey's decision or the end of the run,
+must be identical on a majority of hosts. A line on fewer hosts is either forged, or was being written when the
+operator's machine failed, in which case nothing acted on it.
 """
 
 from collections import Counter
@@ -17,26 +17,37 @@ Line = dict[str, Any]
 def believed(
     journals: Mapping[str, Sequence[Line]], members: int, hosts: Mapping[str, str] | None = None
 ) -> list[Line]:
-    """The lines that count out of the journals of several members, by name, where so many ``members`` could say something.
-    ``hosts`` are those that they are on."""
-    on = hosts or {}
-    own = [line for name, lines in journals.items() for line in lines if _is_its_own(line, name, on.get(name, ""))]
+    """Return the trusted lines from the members' journals.
+
+    - ``journals``: each member's lines, by member name.
+    - ``members``: the member count from which the majority is calculated.
+    - ``hosts``: each member's host, by member name.
+    """
+    member_hosts = hosts or {}
+    own_lines = [
+        line
+        for name, lines in journals.items()
+        for line in lines
+        if _is_its_own(line, name, member_hosts.get(name, ""))
+    ]
     copies = Counter(
-        text for lines in journals.values() for text in {_text(line) for line in lines if _is_for_all(line, on)}
+        text
+        for lines in journals.values()
+        for text in {_text(line) for line in lines if _is_for_all(line, member_hosts)}
     )
     agreed = {text for text, count in copies.items() if 2 * count > members}
-    shared = {_text(line): line for lines in journals.values() for line in lines if _is_for_all(line, on)}
-    return [*own, *sorted((shared[text] for text in agreed), key=lambda line: str(line["at"]))]
+    shared = {_text(line): line for lines in journals.values() for line in lines if _is_for_all(line, member_hosts)}
+    return [*own_lines, *sorted((shared[text] for text in agreed), key=lambda line: str(line["at"]))]
 
 
 def _is_its_own(line: Line, name: str, host: str) -> bool:
-    """Whether a line is about the member that keeps it, or its host: behind the slash of a step's id stands whom it is about."""
-    who = str(line["step"]).partition("/")[2]
-    return who == name if line.get("member") == name else bool(host) and not line.get("member") and who == host
+    """Return whether a line is about the given member or its host. A step ID names its target after the slash."""
+    target = str(line["step"]).partition("/")[2]
+    return target == name if line.get("member") == name else bool(host) and not line.get("member") and target == host
 
 
 def _is_for_all(line: Line, hosts: Mapping[str, str]) -> bool:
-    """Whether a line is about the cluster, or a host that has no member to speak for it."""
+    """Return whether a line is about the whole cluster, or about a host that has no etcd member."""
     return not line.get("member") and str(line["step"]).partition("/")[2] not in hosts.values()
 
 

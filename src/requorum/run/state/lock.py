@@ -1,11 +1,11 @@
-"""One run at a time on each member: a lock file beside its data that says who holds it, and how often it was taken over.
+"""Allow one run at a time on each member, using a lock file next to its data.
 
-Locks do not expire (clocks lie after a power cut). A run whose process is certainly gone may take its own lock again;
-anything else wants ``--take-over``, which raises the epoch, and every step looks at the epoch before it acts. Certain is what
-can be seen: there is no such process in this pid namespace of this machine, or the machine was booted since.
+Locks do not expire, because clocks are unreliable after a power cut. A run may reacquire its own lock if the holder is
+provably dead: the process no longer exists in this machine's PID namespace, or this machine has rebooted. Otherwise
+``--take-over`` is required. Each takeover increments the lock's epoch, and steps check the lock before they act.
 
-A shutdown or a startup moves no data, and must not need an operator after the power has failed under it: its lock is anybody's
-who finds that no connection of it is left on the host.
+A shutdown or startup moves no data, and must not need an operator if a power cut interrupts it. Any run may therefore
+take its lock once it has no connection left on the host.
 """
 
 import getpass
@@ -25,21 +25,24 @@ from requorum.procedures.model import PlanMember
 from requorum.run.state import formats, journal
 from requorum.shellwords import quote
 
-_LOOK = "find out whether a run is in progress (requorum status); if none is, remove that file and try again"
+_LOOK = "use `requorum status` to check whether a run is in progress; if not, delete the lock file and try again"
 
 
 BUSY = "busy"
-"""Beside the lock: held by whatever acts on that host, so that a dropped connection's work is waited for."""
+"""The name of the file that a connection locks with flock while it works on a host.
+
+After a connection drops, the next one uses this file to wait for the unfinished work.
+"""
 
 
 class ShuttingDown(Locked):
-    """held by a shutdown"""
+    """The member is locked by a shutdown."""
 
     default_code = "shutdown-in-progress"
 
 
 def me(run: str, epoch: int) -> dict[str, Any]:
-    """What this process writes into a lock."""
+    """Return the lock file contents that identify this process as the holder."""
     return {
         "schema": formats.LOCK,
         "run": run,
@@ -54,7 +57,7 @@ def me(run: str, epoch: int) -> dict[str, Any]:
 
 
 def _machine() -> str:
-    """What tells two machines of one name apart."""
+    """Return the machine ID, which distinguishes machines with the same hostname."""
     try:
         return Path("/etc/machine-id").read_text().strip()
     except OSError:
@@ -74,7 +77,7 @@ def _boot() -> str:
 
 
 def _started(pid: int) -> str:
-    """A process's start time in clock ticks since boot: with it, a pid that was given out again is told apart."""
+    """Return a process's start time in clock ticks since boot, which is used to detect PID reuse."""
     try:
         return Path(f"/proc/{pid}/stat").read_text().rsplit(")", 1)[1].split()[19]
     except (OSError, IndexError):
@@ -82,7 +85,7 @@ def _started(pid: int) -> str:
 
 
 def _pids() -> str:
-    """The pid namespace: what runs in another one (a container) cannot be seen from here."""
+    """Return this process's PID namespace. Lock holders in another namespace, such as a container, cannot be checked."""
     try:
         return os.readlink("/proc/self/ns/pid")
     except OSError:
@@ -90,15 +93,15 @@ def _pids() -> str:
 
 
 def _is_visible(lock: dict[str, Any]) -> bool:
-    """Return whether the holder's process could be seen from here.
+    """Return whether the lock was taken on this machine and in this PID namespace, so that its holder can be checked.
 
-    0.1.0 recorded no pid namespace. Its locks are judged as it judged them, by the machine alone.
+    Locks from 0.1.0 do not record a PID namespace. For those, only the machine is compared, as 0.1.0 did.
     """
     return bool(_by_this_machine(lock) and _pids() and lock.get("pids", _pids()) == _pids())
 
 
 def is_live(host: Connection, path: Path, held: dict[str, Any]) -> bool:
-    """Return whether the holder of the lock at ``path`` is seen at work: as a process here, or by its connection to the host."""
+    """Return whether the holder of the lock at ``path`` is running locally, or has an open connection to the host."""
     if _is_visible(held):
         return not _gone(held)
     return bool(host.call(processes.holders_of, [path.parent]))
@@ -110,7 +113,7 @@ def needs_take_over(held: dict[str, Any]) -> bool:
 
 
 def _gone(lock: dict[str, Any]) -> bool:
-    """Whether the holder certainly does not run any more."""
+    """Return whether the process that holds the lock is provably dead."""
     if not _is_visible(lock):
         return False
     if lock.get("boot") != _boot():
@@ -121,32 +124,32 @@ def _gone(lock: dict[str, Any]) -> bool:
     except ProcessLookupError:
         return True
     except OSError:
-        pass  # it runs, as another user
-    return _started(pid) not in ("", lock.get("started"))  # the pid was given out again
+        pass  # the process exists, but belongs to another user
+    return _started(pid) not in ("", lock.get("started"))  # the PID was reused
 
 
 def path_of(member: PlanMember) -> Path:
-    """The lock file."""
+    """Return the path of a member's lock file."""
     return Path(member.place.work) / "lock.json"
 
 
 def read(host: Connection, member: PlanMember) -> dict[str, Any]:
-    """What the lock says; empty when nobody holds it."""
+    """Return the contents of a member's lock file, or an empty dict if the member is not locked."""
     return read_at(host, path_of(member))
 
 
 def read_at(host: Connection, path: Path) -> dict[str, Any]:
-    """What a lock file says; empty where there is none."""
+    """Return the contents of the lock file at ``path``, or an empty dict if it does not exist."""
     try:
         data = json.loads(host.call(files.read_file, path))
     except FileNotFoundError:
         return {}
     except (OSError, ValueError, RecursionError) as err:
-        raise RequorumError(f"the lock {path} cannot be read: {err}", hint=_LOOK) from err
+        raise RequorumError(f"cannot read the lock file {path}: {err}", hint=_LOOK) from err
     if isinstance(data, dict):
-        formats.require(data, formats.LOCK, f"the lock {path} on {host.name}")
+        formats.require(data, formats.LOCK, f"the lock file {path} on {host.name}")
     if not isinstance(data, dict) or not isinstance(data.get("run"), str) or not isinstance(data.get("pid"), int):
-        raise RequorumError(f"the lock {path} says nothing that can be understood", hint=_LOOK)
+        raise RequorumError(f"the lock file {path} has invalid contents", hint=_LOOK)
     return data
 
 
@@ -160,9 +163,14 @@ def take(
     command: str = "resume",
     over: Callable[[str], bool] = lambda _run: False,
 ) -> str:
-    """Take the lock; raises Locked when another run, or another process of this run, holds it, OSError when the disk cannot be
-    written to and nobody does. ``command`` is what the operator typed; ``over`` tells of a run whether it has ended: it leaves
-    its lock on a host that was gone by then. Returns the shutdown or startup that it was taken from, if any."""
+    """Acquire a member's lock. Return the name of the shutdown or startup that it was taken from, if any.
+
+    ``command`` is the subcommand to suggest in hints. ``has_ended`` reports whether a given run has ended; a run leaves
+    a stale lock on any host that was down at its end.
+
+    Raise Locked if another run, or another process of this run, holds the lock. Raise OSError if the lock is available
+    but the disk is not writable.
+    """
     if not read(host, member):
         host.call(files.make_dir, path_of(member).parent)
         if (
@@ -170,44 +178,48 @@ def take(
             and not (take_over or not host.has_python)
             and (other := host.call(flock.hold, _busy(member)))
         ):
-            if held := read(host, member):
-                raise of_another(host, member, held)
+            if lock := read(host, member):
+                raise of_another(host, member, lock)
             raise Locked(
-                f"another command is at work on {member.name}: {other}", hint="let it end first: requorum runs"
+                f"another requorum command is running on {member.name}: {other}",
+                hint="wait for the other command to finish; use `requorum runs` to check on it",
             )
         if host.call(files.create_exclusively, path_of(member), json.dumps(me(run, epoch)).encode()):
             return ""
-    held = read(host, member)
-    holder = str(held.get("run"))
-    if holder == run and _mine(held):
+    lock = read(host, member)
+    holder = str(lock.get("run"))
+    if holder == run and _mine(lock):
         return ""
-    free = is_power_run(holder) and (take_over or abandoned(host, member, held))
+    reclaimable = is_power_run(holder) and (take_over or abandoned(host, member, lock))
     if holder == run:
-        _gate_own(held, run, take_over=take_over or free, command=command)
-    elif not free and not over(holder):
-        raise of_another(host, member, held)
-    new = json.dumps(me(run, max(epoch, int(held.get("epoch", 0)) + 1))).encode()
-    host.call(files.write_durably, path_of(member), new)
-    return holder if free and holder != run else ""
+        _gate_own(lock, run, take_over=take_over or reclaimable, command=command)
+    elif not reclaimable and not over(holder):
+        raise of_another(host, member, lock)
+    content = json.dumps(me(run, max(epoch, int(lock.get("epoch", 0)) + 1))).encode()
+    host.call(files.write_durably, path_of(member), content)
+    return holder if reclaimable and holder != run else ""
 
 
 def gate_take(host: Connection, member: PlanMember, run: str, *, take_over: bool, command: str) -> None:
-    """Raise Locked where :func:`take` certainly would. Only reads the lock."""
-    held = read(host, member)
-    if held.get("run") == run and not _mine(held):
-        _gate_own(held, run, take_over=take_over, command=command)
-    elif held and held["run"] != run and not is_power_run(held["run"]):
-        raise of_another(host, member, held)
+    """Raise Locked if :func:`acquire` is certain to raise it. The lock is only read."""
+    lock = read(host, member)
+    if lock.get("run") == run and not _mine(lock):
+        _gate_own(lock, run, take_over=take_over, command=command)
+    elif lock and lock["run"] != run and not is_power_run(lock["run"]):
+        raise of_another(host, member, lock)
     elif not take_over:
         gate_free(host, member, run)
 
 
 def abandoned(host: Connection, member: PlanMember, held: dict[str, Any]) -> bool:
-    """Whether a lock's holder is gone, or has no connection to the host; then this one has taken the place of that."""
-    alone = host.has_python and host.call(flock.hold, _busy(member)) is None
-    if alone:
+    """Return whether a lock's holder is dead or has no connection to the host.
+
+    If the holder has no connection, this connection claims exclusive access to the host as a side effect.
+    """
+    disconnected = host.has_python and host.call(flock.hold, _busy(member)) is None
+    if disconnected:
         act_alone(host, member)
-    return alone or _gone(held)
+    return disconnected or _gone(held)
 
 
 def _busy(member: PlanMember) -> str:
@@ -215,78 +227,78 @@ def _busy(member: PlanMember) -> str:
 
 
 def gate_free(host: Connection, member: PlanMember, run: str) -> None:
-    """Raise Locked where another run of this machine is at work on a member; a lock that some run left behind is none."""
-    held = read(host, member)
-    if held and held.get("run") != run and _by_this_machine(held) and not _gone(held):
-        raise of_another(host, member, held)
+    """Raise Locked if another run on this machine is actively working on the member. Stale locks are ignored."""
+    lock = read(host, member)
+    if lock and lock.get("run") != run and _by_this_machine(lock) and not _gone(lock):
+        raise of_another(host, member, lock)
 
 
 def of_another(host: Connection, member: PlanMember, held: dict[str, Any]) -> Locked:
-    """The error for a lock that another run holds."""
+    """Return the error for a lock that another run holds."""
     error = ShuttingDown if str(held.get("run")).endswith(SHUTDOWN) else Locked
     return error(
-        f"{member.name} is locked by run {held.get('run')} of {held.get('holder')} (pid {held.get('pid')})",
+        f"{member.name} is locked by run {held.get('run')} ({held.get('holder')}, pid {held.get('pid')})",
         hint=_way_out(host, member, str(held.get("run"))),
     )
 
 
 def act_alone(host: Connection, member: PlanMember) -> None:
-    """Wait for the work that an earlier connection of this run left behind on the host, and let no other begin any."""
+    """Wait for any work that an earlier connection left running on the host, then block other connections."""
     host.hold(_busy(member))
 
 
-def _gate_own(held: dict[str, Any], run: str, *, take_over: bool, command: str) -> None:
-    """Raise Locked where another process of the same run may live."""
-    if needs_take_over(held) and not take_over:
+def _gate_own(lock: dict[str, Any], run: str, *, take_over: bool, command: str) -> None:
+    """Raise Locked if another process of the same run may still be alive, unless ``take_over`` is set."""
+    if needs_take_over(lock) and not take_over:
         raise Locked(
-            f"run {run} is held by {held.get('holder')} (pid {held.get('pid')}, epoch {held.get('epoch')})",
-            hint=f"if that process is certainly gone: requorum {command} {run} --take-over",
+            f"run {run} is locked by {lock.get('holder')} (pid {lock.get('pid')}, epoch {lock.get('epoch')})",
+            hint=f"if you are sure that the process has exited, run `requorum {command} {run} --take-over`",
         )
 
 
 def _way_out(host: Connection, member: PlanMember, run: str) -> str:
-    """What ends the lock of another run; one of which nothing is left on the host but its lock can be taken up by nobody."""
+    """Return a hint for clearing another run's lock. A run that left only its lock cannot be resumed from this host."""
     if not (journal.is_run_name(run) and host.call(files.there, path_of(member).with_name(run) / "plan.json")):
         resume, remove = (
             shellwords.join(("requorum", "resume", run, "-i")),
             shellwords.join(("rm", str(path_of(member)))),
         )
         return (
-            f"nothing of that run lies there but its lock: if no host knows it ({resume} INVENTORY), and its process is gone: "
-            f"{remove} on {member.host}"
+            f"only the lock of that run remains on {member.host}; try `{resume} INVENTORY`; if no host has a "
+            f"record of the run and its process has exited, run `{remove}` on {member.host}"
         )
     if is_power_run(run):
         return (
-            "let that run end; if its process is certainly gone: requorum startup --take-over, or shutdown --take-over"
+            "wait for that run to finish; if you are sure that its process has exited, run "
+            "`requorum startup --take-over` or `requorum shutdown --take-over`"
         )
     flags, run = "" if journal.known_here(run) else " -i INVENTORY", quote(run)
-    return f"requorum resume {run}{flags} goes on with it, requorum rollback {run}{flags} undoes it"
+    return f"run `requorum resume {run}{flags}` to continue that run, or `requorum rollback {run}{flags}` to undo it"
 
 
-def _mine(held: dict[str, Any]) -> bool:
-    """Whether this very process holds it."""
+def _mine(lock: dict[str, Any]) -> bool:
+    """Return whether the current process holds the lock."""
     return (
-        held.get("pid") == os.getpid()
-        and held.get("started") == _started(os.getpid())
-        and held.get("boot") == _boot()
-        and held.get("pids", _pids()) == _pids()
-        and _by_this_machine(held)
+        lock.get("pid") == os.getpid()
+        and lock.get("started") == _started(os.getpid())
+        and lock.get("boot") == _boot()
+        and lock.get("pids", _pids()) == _pids()
+        and _by_this_machine(lock)
     )
 
 
 def check(host: Connection, member: PlanMember, run: str) -> None:
-    """Refuse to act when somebody else has taken the lock over."""
-    held = read(host, member)
-    if held.get("run") != run or not _mine(held):
+    """Raise Locked if this process no longer holds the member's lock."""
+    lock = read(host, member)
+    if lock.get("run") != run or not _mine(lock):
         raise Locked(
-            f"{member.name}: the lock was taken over by {held.get('holder')} (epoch {held.get('epoch')})",
+            f"{member.name}: the lock was taken over by {lock.get('holder')} (epoch {lock.get('epoch')})",
             code="lock-lost",
         )
 
 
 def release(host: Connection, member: PlanMember, run: str, *, inherited: bool = False) -> None:
-    """Give the lock back, if it is this run's and this process holds it; or, where it could not be written anew (``inherited``),
-    one that is gone."""
-    held = read(host, member)
-    if held.get("run") == run and (inherited or _mine(held)):
+    """Release the run's lock if this process holds it. With ``inherited``, also release it if a dead process left it."""
+    lock = read(host, member)
+    if lock.get("run") == run and (inherited or _mine(lock)):
         host.call(files.remove_made, path_of(member))

@@ -1,4 +1,4 @@
-"""What a shutdown or a startup finds of the runs before it."""
+"""Inspect the state that earlier runs left behind, before a shutdown or startup."""
 
 import contextlib
 from dataclasses import dataclass
@@ -17,30 +17,39 @@ from requorum.verdict.cluster import shutdown_record
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Earlier:
-    """``interrupted``: a shutdown or a startup has left its lock. ``ran`` is what they stopped, as ``HOST: NAME``: of a unit that
-    is not enabled, nothing else tells that it is to run."""
+    """The state left by earlier shutdowns and startups.
+
+    - ``interrupted``: whether one of them left its lock behind.
+    - ``stopped``: the services that they stopped, as ``HOST: NAME``. For a unit that is not enabled, this is the only
+      record that it should be running.
+    """
 
     interrupted: bool = False
     ran: frozenset[str] = frozenset()
 
 
 def look(survey: Survey, connections: Connections, *, take_over: bool) -> Earlier:
-    """Raises Locked while another run is at work, or a recovery has not ended."""
+    """Return the state left by earlier runs. Raise Locked if another run is active or a recovery is unfinished."""
     members = [
-        recover.planned_member(one, "keep", "", survey, "", "") for one in survey.members if shutdown.understood(one)
+        recover.planned_member(member, "keep", "", survey, "", "")
+        for member in survey.members
+        if shutdown.understood(member)
     ]
-    last = shutdown_record.newest(survey.members)
-    interrupted, ran = False, set(last.stopped if last and not last.closed_by.endswith(STARTUP) else ())
+    last_record = shutdown_record.newest(survey.members)
+    interrupted, stopped = (
+        False,
+        set(last_record.stopped if last_record and not last_record.closed_by.endswith(STARTUP) else ()),
+    )
     for member in members:
         host = connections[member.host]
-        if not (held := lock.read(host, member)):
+        if not (lock_record := lock.read(host, member)):
             continue
-        run = held["run"]
-        if is_power_run(run) and journal.is_run_name(run) and (take_over or lock.abandoned(host, member, held)):
+        run = lock_record["run"]
+        if is_power_run(run) and journal.is_run_name(run) and (take_over or lock.abandoned(host, member, lock_record)):
             interrupted = True
             with contextlib.suppress(OSError, UsageError):
                 raw = host.call(files.read_file, Path(member.place.work, run, "plan.json"))
-                ran.update(shutdown.stopped_by(codec.decode(raw, Plan)))
+                stopped.update(shutdown.stopped_by(codec.decode(raw, Plan)))
         elif not takeover.is_over(connections, members, run):
-            raise lock.of_another(host, member, held)
-    return Earlier(interrupted=interrupted, ran=frozenset(ran))
+            raise lock.of_another(host, member, lock_record)
+    return Earlier(interrupted=interrupted, ran=frozenset(stopped))

@@ -1,7 +1,7 @@
-"""Take a run up from its hosts: plan and journal lie beside every member's data, so any machine can go on with them.
+"""Load a run from its hosts. The plan and journal are stored with every member, so any machine can continue the run.
 
-One host could have written anything there. So most of them must have the same plan; how hosts are reached is the inventory's to
-say, and where a member's files and programs lie each host's own.
+No single host is trusted, so a majority must have the same plan. Host addresses come from the inventory, and the paths
+of a member's files and binaries come from its own host.
 """
 
 import contextlib
@@ -35,7 +35,7 @@ _STATES = ("", journals.FINISHED, journals.ROLLING_BACK, journals.ROLLED_BACK)
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Told:
-    """What a host says of its own member, and the plan that it keeps; ``fault`` says why it tells nothing."""
+    """A host's report about its own member, with its copy of a plan. ``fault`` is the error if the query failed."""
 
     host: str
     fault: str = ""
@@ -46,123 +46,148 @@ class Told:
 
 
 def fetch(run: str, inventory: Inventory, connections: Connections, programs: str = "") -> None:
-    """Bring a run's plan to this machine; its journal is then read from the members, as always. ``programs`` is the folder of
-    etcd's programs here.
+    """Fetch a run's plan from the hosts and store it on this machine. The journal is read from the members as usual.
 
-    Raises UsageError when no host knows the run, Refused when too few have the same plan, or it is not about these hosts.
+    ``binaries_dir`` is the local directory of the etcd binaries. Raise UsageError if no host has the plan. Raise
+    Refused if no majority has the same plan, or if the plan does not match these hosts.
     """
     if not journals.is_run_name(run):
-        raise UsageError(f"{run!r} is no name of a run")
+        raise UsageError(f"{run!r} is not a valid run name")
     hosts = [host for host in inventory.hosts if "etcd" in host.roles]
-    answers = parallel_map(lambda host: _ask(host, connections[host.name], run), hosts)
-    members = [told for told in answers if told is not None]
-    plans = {told.host: _without_ways(told.plan) for told in members if told.plan is not None}
+    reports = parallel_map(lambda host: _ask(host, connections[host.name], run), hosts)
+    members = [report for report in reports if report is not None]
+    plans = {report.host: _without_ways(report.plan) for report in members if report.plan is not None}
     if not plans:
-        why = "; ".join(f"{told.host}: {told.fault or 'it does not know this run'}" for told in members)
-        raise UsageError(f"no host knows run {run}: {why}", hint="requorum runs -i INVENTORY lists those they know")
+        reasons = "; ".join(f"{report.host}: {report.fault or 'no record of this run'}" for report in members)
+        raise UsageError(
+            f"run {run} was not found on any host: {reasons}",
+            hint="use `requorum runs -i INVENTORY` to list the runs stored on the hosts",
+        )
     copies = [*plans.values()]
     plan = max(copies, key=copies.count)
     if 2 * copies.count(plan) <= len(members):
-        raise _too_few(plan, [told for told in members if plans.get(told.host) == plan], members, connections)
+        raise _too_few(plan, [report for report in members if plans.get(report.host) == plan], members, connections)
     journals.adopt(_as_told(_reached_by(plan, inventory), members, programs))
 
 
-def _too_few(plan: Plan, knowing: Sequence[Told], members: Sequence[Told], connections: Connections) -> Refused:
-    names = [told.host for told in knowing]
-    silent = [f"{told.host}: {told.fault}" for told in members if told.fault]
-    journals_kept = [(told.host, Path(told.place.work, plan.run, "journal.jsonl")) for told in knowing if told.place]
-    if not silent and any(connections[host].call(files.size_if_there, path) for host, path in journals_kept):
-        way = (
-            "it may have been cleaned up while they were down; requorum status shows what is left, and how to clear it"
+def _too_few(plan: Plan, agreeing: Sequence[Told], members: Sequence[Told], connections: Connections) -> Refused:
+    names = [report.host for report in agreeing]
+    errors = [f"{report.host}: {report.fault}" for report in members if report.fault]
+    journal_paths = [
+        (report.host, Path(report.place.work, plan.run, "journal.jsonl")) for report in agreeing if report.place
+    ]
+    if not errors and any(connections[host].call(files.size_if_there, path) for host, path in journal_paths):
+        hint = (
+            "the run may have been cleaned up while these hosts were down; use `requorum status` to see what "
+            "is left and how to remove it"
         )
-    elif not silent:
-        locks = {told.host: Path(told.place.work, "lock.json") for told in knowing if told.place}
-        held = [host for host, path in locks.items() if lock.read_at(connections[host], path).get("run") == plan.run]
-        new = next((member.name for member in plan.members if member.role == "replace"), "")
-        again = f"requorum member replace {operand(new)}" if new else "requorum recover"
-        free = ", ".join(f"rm {quote(str(locks[host]))} on {host}" for host in held)
-        way = "as a rule such a run died while it locked its members, and has changed nothing; " + (
-            f"if its process is gone: {free}; then {again}" if held else f"{again} begins a new one"
+    elif not errors:
+        locks = {report.host: Path(report.place.work, "lock.json") for report in agreeing if report.place}
+        locked_hosts = [
+            host for host, path in locks.items() if lock.read_at(connections[host], path).get("run") == plan.run
+        ]
+        replaced = next((member.name for member in plan.members if member.role == "replace"), "")
+        retry_command = f"requorum member replace {operand(replaced)}" if replaced else "requorum recover"
+        remove_commands = ", ".join(f"`rm {quote(str(locks[host]))}` on {host}" for host in locked_hosts)
+        hint = "this usually means that the run crashed while locking its members and changed nothing; " + (
+            f"if its process has exited, run {remove_commands}, then `{retry_command}`"
+            if locked_hosts
+            else f"run `{retry_command}` to start over"
         )
     elif {host.name for host in plan.hosts} <= {*names}:
-        way = f"it is about {', '.join(names)} alone: name the inventory and --hosts {quote(','.join(names))}"
+        hint = (
+            f"the run involves only {', '.join(names)}; pass the inventory together with "
+            f"`--hosts {quote(','.join(names))}`"
+        )
     else:
-        way = "--wait 10m waits for hosts that are still booting; on the machine where it was begun it goes on without this"
+        hint = (
+            "add `--wait 10m` to wait for hosts that are still booting, or continue from the machine that started "
+            "the run, which has its own copy of the plan"
+        )
     return Refused(
-        f"{len(names)} of {len(members)} hosts have the same plan of run {plan.run} ({', '.join(names)}): most of them must"
-        + "".join(f"; {fault}" for fault in silent),
+        (
+            f"only {len(names)} of {len(members)} hosts ({', '.join(names)}) have the same plan for run {plan.run}, "
+            "but a majority is required"
+        )
+        + "".join(f"; {fault}" for fault in errors),
         code="plan-copies-differ",
         changed="nothing was changed",
-        hint=way,
+        hint=hint,
     )
 
 
 def _without_ways(plan: Plan) -> Plan:
-    """A plan as every machine that leads its run has it: each reaches the hosts in its own way."""
+    """Return the plan without the addresses and paths that depend on the operator's machine, for comparison."""
     hosts = tuple(replace(host, address=HERE) for host in plan.hosts)
     return replace(plan, hosts=hosts, tools="", power=replace(plan.power, workers=(), kubeconfig=""))
 
 
 def _reached_by(plan: Plan, inventory: Inventory) -> Plan:
-    """A plan with the inventory's ways to its hosts."""
+    """Return the plan with host addresses from the inventory. Raise Refused if the inventory lacks a host."""
     addresses = {host.name: host.address for host in inventory.hosts}
     hosts = {host.name: host for host in plan.hosts}
     names = dict.fromkeys((*hosts, *(member.host for member in plan.members)))
-    if strange := [name for name in names if name not in addresses]:
+    if unknown_hosts := [name for name in names if name not in addresses]:
         raise Refused(
-            f"run {plan.run} is also about {', '.join(strange)}, which {inventory.path} does not name",
+            f"run {plan.run} involves hosts that are not in {inventory.path}: {', '.join(unknown_hosts)}",
             code="plan-host-unknown",
             changed="nothing was changed",
-            hint="take it up with the inventory that it was begun with",
+            hint="rerun the command with the inventory that was used to start the run",
         )
-    reached = tuple(replace(hosts.get(name, PlanHost(name=name)), address=addresses[name]) for name in names)
+    addressed = tuple(replace(hosts.get(name, PlanHost(name=name)), address=addresses[name]) for name in names)
     return replace(
-        plan, hosts=reached, power=replace(plan.power, workers=workers_of(inventory) if plan.switches else ())
+        plan, hosts=addressed, power=replace(plan.power, workers=workers_of(inventory) if plan.switches else ())
     )
 
 
 def workers_of(inventory: Inventory) -> tuple[PlanHost, ...]:
-    """An inventory's workers, for a plan."""
+    """Return the inventory's worker nodes as plan hosts."""
     return tuple(PlanHost(name=host.name, roles=host.roles, address=host.address) for host in inventory.workers)
 
 
-def _as_told(plan: Plan, answers: Sequence[Told], programs: str) -> Plan:
-    """The plan, with each member's programs where its own host has them; raises Refused where that knows its member otherwise."""
-    told = {answer.host: answer for answer in answers if not answer.fault}
+def _as_told(plan: Plan, reports: Sequence[Told], binaries_dir: str) -> Plan:
+    """Return the plan with the binary paths that each member's host reports.
+
+    Raise Refused if a host reports directories or a deployment that differ from the plan.
+    """
+    by_host = {report.host: report for report in reports if not report.fault}
     members = tuple(
-        _its_own(plan, member, told[member.host], programs) if member.host in told else member
+        _its_own(plan, member, by_host[member.host], binaries_dir) if member.host in by_host else member
         for member in plan.members
     )
-    return replace(plan, members=members, tools=programs)
+    return replace(plan, members=members, tools=binaries_dir)
 
 
-def _its_own(plan: Plan, member: PlanMember, told: Told, programs: str) -> PlanMember:
-    assert told.place is not None
-    assert told.deployment is not None
-    if _paths(member.place, member.deployment) != _paths(told.place, told.deployment):
+def _its_own(plan: Plan, member: PlanMember, report: Told, binaries_dir: str) -> PlanMember:
+    assert report.place is not None
+    assert report.deployment is not None
+    if _paths(member.place, member.deployment) != _paths(report.place, report.deployment):
         raise Refused(
-            f"run {plan.run} is about {member.name}'s data in {member.place.data_dir}; {told.host} itself says "
-            f"{told.place.data_dir}, or runs it otherwise now",
+            f"{member.name}'s directories or deployment do not match run {plan.run}: the plan has the data dir "
+            f"{member.place.data_dir}, and {report.host} reports {report.place.data_dir}",
             code="plan-member-differs",
             changed="nothing was changed",
-            hint="go on where it was begun, or look there what has changed since",
+            hint="continue from the machine that started the run, or check what has changed on the host since then",
         )
-    if isinstance(told.tools, Binaries) and not member.bring_tools:
-        return replace(member, tools=told.tools)
-    folder = f"{told.place.work}/{plan.run}/tools" if member.bring_tools else programs
-    named = {name: f"{folder}/{name}" for name in ("etcd", "etcdctl", "etcdutl")}
-    return replace(member, tools=Binaries(**named, version=member.tools.version))
+    if isinstance(report.tools, Binaries) and not member.bring_tools:
+        return replace(member, tools=report.tools)
+    directory = f"{report.place.work}/{plan.run}/tools" if member.bring_tools else binaries_dir
+    paths = {name: f"{directory}/{name}" for name in ("etcd", "etcdctl", "etcdutl")}
+    return replace(member, tools=Binaries(**paths, version=member.tools.version))
 
 
 def _paths(place: DiskLayout, deployment: Deployment) -> tuple[object, ...]:
-    """Where a run acts on a member."""
+    """Return the directories and deployment details that a run acts on, for comparison."""
     dirs = place.data_dir, place.wal_dir, place.work, place.wal_work
     return *dirs, deployment.kind, deployment.units, deployment.files[:1]
 
 
 def known(inventory: Inventory, connections: Connections) -> list[dict[str, Any]]:
-    """Every run that some host knows: its name, on which hosts it lies, and how far any of them saw it come (empty where it
-    neither ended nor was taken back)."""
+    """Return the name, hosts and state of every run that is stored on any host.
+
+    The state is the most advanced one that any host recorded. It is empty if the run has neither finished nor started
+    to roll back.
+    """
     hosts = [host for host in inventory.hosts if "etcd" in host.roles]
     runs: dict[str, dict[str, Any]] = {}
     for host, states in zip(
@@ -176,11 +201,11 @@ def known(inventory: Inventory, connections: Connections) -> list[dict[str, Any]
 
 
 def _runs_on(host: Host, connection: Connection) -> dict[str, str]:
-    """The runs that lie beside a host's member, with how far each has come; none where it cannot be asked."""
-    told, states = _member_on(host, connection), dict[str, str]()
-    if told is None or told.place is None:
+    """Return the state of each run stored on a host, by run name. The result is empty if the host cannot be queried."""
+    report, states = _member_on(host, connection), dict[str, str]()
+    if report is None or report.place is None:
         return states
-    work = Path(told.place.work)
+    work = Path(report.place.work)
     with contextlib.suppress(RequorumError, OSError):
         for name in connection.call(files.names_in, work):
             if journals.is_run_name(name) and connection.call(files.there, work / name / "plan.json"):
@@ -194,20 +219,22 @@ def agreed_state(states: Sequence[str]) -> str:
 
 
 def state_by_vote(connections: Connections, places: Sequence[tuple[str, DiskLayout]], run: str) -> str:
-    """Return the state of a run according to most of the members at ``places``, each given with its host."""
+    """Return a run's state according to a majority of members. ``layouts`` gives each member's host and disk layout."""
     if not journals.is_run_name(run):
         return ""
-    return agreed_state(parallel_map(lambda at: state_on(connections[at[0]], Path(at[1].work, run)), places))
+    return agreed_state(
+        parallel_map(lambda target: state_on(connections[target[0]], Path(target[1].work, run)), places)
+    )
 
 
 def is_over(connections: Connections, members: Sequence[PlanMember], run: str) -> bool:
-    """Whether a run has ended, as most members' hosts tell."""
-    places = [(member.host, member.place) for member in members]
-    return state_by_vote(connections, places, run) in (journals.FINISHED, journals.ROLLED_BACK)
+    """Return whether a majority of the members' hosts report that a run has finished or been rolled back."""
+    layouts = [(member.host, member.place) for member in members]
+    return state_by_vote(connections, layouts, run) in (journals.FINISHED, journals.ROLLED_BACK)
 
 
 def state_on(connection: Connection, folder: Path) -> str:
-    """How far a run has come, by the journal that a member keeps of it; a line that is cut says nothing."""
+    """Return a run's state according to the journal in ``directory`` on one host. Truncated lines are ignored."""
     state = ""
     with contextlib.suppress(RequorumError, OSError):
         for line in connection.call(files.read_file, folder / "journal.jsonl").splitlines():
@@ -221,37 +248,39 @@ def state_on(connection: Connection, folder: Path) -> str:
 
 
 def members_on(hosts: Sequence[Host], connections: Connections) -> list[Told]:
-    """Ask the etcd hosts among ``hosts`` where their members are."""
-    wanted = [host for host in hosts if "etcd" in host.roles]
-    return [told for told in parallel_map(lambda host: _member_on(host, connections[host.name]), wanted) if told]
+    """Ask each etcd host in ``hosts`` for its member's deployment and directories."""
+    etcd_hosts = [host for host in hosts if "etcd" in host.roles]
+    return [
+        report for report in parallel_map(lambda host: _member_on(host, connections[host.name]), etcd_hosts) if report
+    ]
 
 
 def _member_on(host: Host, connection: Connection) -> Told | None:
-    """Where a host says that its member lies; None where it says that there is none."""
+    """Return a host's report about its etcd member, or None if the host has no member."""
     try:
         deployment = kinds.find(connection, host.etcd)
         if deployment is None:
             return None
         config = kinds.of(deployment).read_config(connection, deployment)
-        place = connection.call(disk_layout.read_place, datadir.layout_of(config.data_dir, config.wal_dir))
-        if isinstance(place, Unknown):
-            return Told(host=host.name, fault=place.unknown)
-        tools = binaries.find(connection, deployment, config) if deployment.supervised else None
-        return Told(host=host.name, deployment=deployment, place=place, tools=tools)
+        layout = connection.call(disk_layout.read_place, datadir.layout_of(config.data_dir, config.wal_dir))
+        if isinstance(layout, Unknown):
+            return Told(host=host.name, fault=layout.unknown)
+        host_binaries = binaries.find(connection, deployment, config) if deployment.supervised else None
+        return Told(host=host.name, deployment=deployment, place=layout, tools=host_binaries)
     except (RequorumError, OSError) as err:
         return Told(host=host.name, fault=str(err))
 
 
 def _ask(host: Host, connection: Connection, run: str) -> Told | None:
-    """What a host says of its member, and its plan of a run."""
-    told = _member_on(host, connection)
-    if told is None or told.place is None:
-        return told
-    path = Path(told.place.work) / run / "plan.json"
+    """Return a host's report about its etcd member, including its copy of the plan for ``run``."""
+    report = _member_on(host, connection)
+    if report is None or report.place is None:
+        return report
+    path = Path(report.place.work) / run / "plan.json"
     try:
         if not connection.call(files.there, path):
-            return told
+            return report
         plan = codec.decode(connection.call(files.read_file, path), Plan)
     except (RequorumError, OSError) as err:
         return Told(host=host.name, fault=str(err))
-    return replace(told, plan=plan) if plan.run == run else told
+    return replace(report, plan=plan) if plan.run == run else report

@@ -1,4 +1,4 @@
-"""Read what runs have left on the hosts: fences, locks, image pins and files. Changes nothing and takes no lock."""
+"""Find the fences, locks, image pins and files that runs have left on the hosts. Changes nothing and takes no lock."""
 
 import contextlib
 from collections.abc import Iterator, Sequence
@@ -16,7 +16,7 @@ from requorum.run.state import journal, lock, takeover
 
 DU_SECONDS = 60.0
 ORIGINAL = ".requorum-"
-"""Between the name of a configuration file and the run that has kept its original."""
+"""The separator in ``FILE.requorum-RUN``, the name under which a run saves the original of a configuration file."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -31,9 +31,11 @@ class Fence:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Lock:
-    """A member's lock. ``fault`` says why it cannot be read; ``run`` is empty then.
+    """A member's lock.
 
-    ``live``: its holder was seen at work. ``needs_take_over``: this machine cannot prove that the holder is gone.
+    - ``live``: whether the holder was observed to be active.
+    - ``needs_take_over``: true if this machine cannot prove that the holder is dead.
+    - ``fault``: the error if the lock cannot be read. ``run`` is then empty.
     """
 
     host: str
@@ -56,11 +58,13 @@ class Entry:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Standing:
-    """How far a run has come, according to the members that answer.
+    """The status of a run according to the members that respond.
 
-    ``state`` is a journal's state, or empty for an unfinished run. ``hosts`` keep a directory of it. ``forgotten``: most members
-    answer and keep none, so nobody can resume it, roll it back or clean it up from the hosts. ``agreed``: most members that
-    answer say that it has finished.
+    - ``state``: the journal state, or empty for an unfinished run.
+    - ``hosts``: the hosts that have a directory for the run.
+    - ``forgotten``: a majority of all members, or every responding member, has no such directory. The run then cannot
+      be resumed, rolled back or cleaned up from the hosts.
+    - ``agreed``: a majority of the responding members report that the run has finished.
     """
 
     state: str
@@ -80,124 +84,125 @@ def places(survey: Survey) -> list[tuple[str, DiskLayout]]:
 
 
 def fences(survey: Survey) -> list[Fence]:
-    """Return the fences that a survey saw, by host and run."""
-    found: dict[tuple[str, str], list[str]] = {}
+    """Return the fences that a survey found, grouped by host and run."""
+    programs: dict[tuple[str, str], list[str]] = {}
     for member in survey.members:
         if member.known_deployment and member.known_deployment.fenced_by:
-            found.setdefault((member.host, member.known_deployment.fenced_by), []).append("etcd")
-    of_etcd = set(found)
+            programs.setdefault((member.host, member.known_deployment.fenced_by), []).append("etcd")
+    of_etcd = set(programs)
     for host in survey.hosts:
-        named = [(service.unit.removesuffix(".service"), service.fences) for service in host.services]
-        for program, runs in [*named, *((pod.program, pod.fences) for pod in host.pods)]:
+        unit_fences = [(service.unit.removesuffix(".service"), service.fences) for service in host.services]
+        for program, runs in [*unit_fences, *((pod.program, pod.fences) for pod in host.pods)]:
             for run in runs:
-                found.setdefault((host.name, run), []).append(program)
+                programs.setdefault((host.name, run), []).append(program)
     return [
         Fence(host=host, run=run, programs=tuple(names), of_etcd=(host, run) in of_etcd)
-        for (host, run), names in found.items()
+        for (host, run), names in programs.items()
     ]
 
 
 def locks(connections: Connections, members: Sequence[tuple[str, DiskLayout]]) -> list[Lock]:
     """Return the locks of these members."""
-    found = parallel_map(lambda member: _lock(connections[member[0]], member[1]), members)
-    return [held for held in found if held]
+    results = parallel_map(lambda member: _lock(connections[member[0]], member[1]), members)
+    return [result for result in results if result]
 
 
-def _lock(connection: Connection, place: DiskLayout) -> Lock | None:
-    path = Path(place.work, "lock.json")
+def _lock(connection: Connection, layout: DiskLayout) -> Lock | None:
+    path = Path(layout.work, "lock.json")
     try:
-        held: dict[str, Any] = lock.read_at(connection, path)
-        if not held:
+        record: dict[str, Any] = lock.read_at(connection, path)
+        if not record:
             return None
         return Lock(
             host=connection.name,
             path=str(path),
-            run=held["run"],
-            holder=str(held.get("holder")),
-            live=lock.is_live(connection, path, held),
-            needs_take_over=lock.needs_take_over(held),
+            run=record["run"],
+            holder=str(record.get("holder")),
+            live=lock.is_live(connection, path, record),
+            needs_take_over=lock.needs_take_over(record),
         )
     except (RequorumError, OSError) as err:
         return Lock(host=connection.name, path=str(path), fault=str(err))
 
 
 def standing(connections: Connections, members: Sequence[tuple[str, DiskLayout]], run: str, *, of: int) -> Standing:
-    """Ask ``members`` about a run. ``of`` is the number of members in all, including those that do not answer."""
+    """Query ``members`` for the status of a run. ``total`` is the number of all members, including unreachable ones."""
 
     def state_at(member: tuple[str, DiskLayout]) -> str | None:
-        connection, folder = connections[member[0]], Path(member[1].work, run)
+        connection, directory = connections[member[0]], Path(member[1].work, run)
         with contextlib.suppress(RequorumError, OSError):
-            if not journal.is_run_name(run) or not connection.call(files.there, folder / "plan.json"):
+            if not journal.is_run_name(run) or not connection.call(files.there, directory / "plan.json"):
                 return None
-        return takeover.state_on(connection, folder)
+        return takeover.state_on(connection, directory)
 
-    answers = parallel_map(state_at, members)
-    states = [state for state in answers if state is not None]
-    # A member that missed the end reports an earlier state, so the furthest state that half of them report counts.
+    responses = parallel_map(state_at, members)
+    states = [state for state in responses if state is not None]
+    # A member that missed the end of the run reports an earlier state, so use the most advanced state that at least
+    # half of them report.
     furthest = (journal.ROLLED_BACK, journal.ROLLING_BACK, journal.FINISHED)
     return Standing(
         state=next((state for state in furthest if 2 * states.count(state) >= max(len(states), 1)), ""),
-        agreed=takeover.agreed_state([state or "" for state in answers]) == journal.FINISHED,
-        hosts=tuple(host for (host, _), state in zip(members, answers, strict=True) if state is not None),
-        forgotten=not states or 2 * answers.count(None) > of,
+        agreed=takeover.agreed_state([state or "" for state in responses]) == journal.FINISHED,
+        hosts=tuple(host for (host, _), state in zip(members, responses, strict=True) if state is not None),
+        forgotten=not states or 2 * responses.count(None) > of,
     )
 
 
 def work_dirs(place: DiskLayout) -> list[Path]:
-    """Return the directories in which runs keep a member's files: one on each of its file systems."""
+    """Return a member's work directories, one for each file system that it uses."""
     return [Path(path) for path in dict.fromkeys((place.work, place.snap_work, place.wal_work)) if path]
 
 
 def run_entries(connection: Connection, place: DiskLayout, configs: Sequence[str]) -> dict[str, list[Entry]]:
-    """Return what each run's directories hold, and the originals that it keeps of the configuration files ``configs``.
+    """Return each run's files on a host: the contents of its work directories and its saved originals of ``configs``.
 
-    Files that belong to no run are listed under the empty name.
+    Files that belong to no run are listed under an empty string.
     """
     paths: dict[Path, str] = {}
     for config in map(Path, configs):
-        for folder in (
+        for directory in (
             (config.parent, parked_manifests.folder_of(config.parent)) if config.parent.name else (config.parent,)
         ):
-            for name in connection.call(files.names_in, folder):
+            for name in connection.call(files.names_in, directory):
                 original, _, run = name.rpartition(ORIGINAL)
                 if original == config.name and journal.is_run_name(run):
-                    paths[folder / name] = run
+                    paths[directory / name] = run
     for work in work_dirs(place):
         for name in connection.call(files.names_in, work):
             if name.endswith(".db"):
                 paths[work / name] = ""
             elif journal.is_run_name(name) and name != lock.BUSY:
                 paths |= {work / name / inner: name for inner in connection.call(files.names_in, work / name)}
-    found: dict[str, list[Entry]] = {}
+    entries: dict[str, list[Entry]] = {}
     for entry in _measure(connection, [*paths]):
-        found.setdefault(paths[entry.path], []).append(entry)
-    return found
+        entries.setdefault(paths[entry.path], []).append(entry)
+    return entries
 
 
 def _measure(connection: Connection, paths: Sequence[Path]) -> Iterator[Entry]:
-    """Measure files and trees. One that a live run removes meanwhile is left out."""
+    """Yield the size and modification time of each path. Paths that an active run deletes in the meantime are skipped."""
     if not paths:
         return
     script = 'du -0sbl --time --time-style=+%s -- "$@"; [ $? -le 1 ]'
-    listed = connection.call(commands.run, ["sh", "-c", script, "du", *map(str, paths)], seconds=DU_SECONDS).out
-    for row in listed.split("\0"):
+    output = connection.call(commands.run, ["sh", "-c", script, "du", *map(str, paths)], seconds=DU_SECONDS).out
+    for row in output.split("\0"):
         size, modified, path = [*row.split("\t", 2), "", ""][:3]
         if size.isdecimal() and modified.isdecimal() and Path(path) in paths:
             yield Entry(path=Path(path), size=int(size), modified=int(modified))
 
 
 def runs_pods(survey: Survey, host: str) -> bool:
-    """Return whether a run may have pinned images on a host: kubelet runs etcd or the control plane there."""
+    """Return whether kubelet runs etcd or the control plane on a host, in which case a run may have pinned images."""
     members: list[MemberEvidence] = [member for member in survey.members if member.host == host]
     deployments = [member.known_deployment for member in members if member.known_deployment]
     return any(kubelet.UNIT in deployment.units for deployment in deployments) or any(
-        seen.pods for seen in survey.hosts if seen.name == host
+        surveyed.pods for surveyed in survey.hosts if surveyed.name == host
     )
 
 
 def pins(connection: Connection) -> dict[str, tuple[str, ...]]:
-    """Return the images that each run has pinned; raises RequorumError if the container runtime does not answer."""
-    found: dict[str, tuple[str, ...]] = {}
+    """Return the images that each run has pinned. Raise RequorumError if the container runtime does not respond."""
+    images: dict[str, tuple[str, ...]] = {}
     for run, image in connection.call(image_pins.pins, kubelet.read(connection).socket):
-        found[run] = (*found.get(run, ()), image)
-    return found
+        images[run] = (*images.get(run, ()), image)
+    return images
