@@ -1,6 +1,6 @@
-"""The plain recovery by hand, with this cluster's own names and paths: for the day when requorum is not at hand. Pure.
+"""Generate a manual recovery procedure with this cluster's names and paths, for use when requorum is unavailable.
 
-It restores a db without its log, so it loses the last writes, which a recovery by requorum keeps.
+The procedure restores a db without its WAL, so it loses the latest writes, which requorum itself would preserve.
 """
 
 from collections.abc import Callable, Iterable, Sequence
@@ -14,12 +14,15 @@ from requorum.run.support import manual_commands
 from requorum.shellwords import PIPE, Line, Syntax, chain, comment, line, matching
 
 BUMP = 1_000_000_000
-"""More revisions than a client can have seen beyond the db (etcd's guide to disaster recovery)."""
+"""A revision bump large enough to exceed any revision that a client has seen (from etcd's disaster recovery guide)."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Section:
-    """One step: the commands by the host that they are typed on, as root. All are done before the next step begins."""
+    """One step of a manual recovery. It must finish on every host before the next step starts.
+
+    ``commands`` maps each host to the commands to run on it as root.
+    """
 
     title: str
     commands: dict[str, tuple[str, ...]]
@@ -28,33 +31,40 @@ class Section:
 def runbook(
     members: Sequence[PlanMember], hosts: Sequence[HostEvidence], run: str, *, auth_enabled: bool = False
 ) -> tuple[Section, ...]:
-    """Every step; ``run`` names the folders that it makes, and the new cluster's token."""
+    """Return the steps of a manual recovery. ``run`` is used as the work directory name and the new cluster token."""
     cluster = ",".join(f"{member.config.name}={url}" for member in members for url in member.config.peer_urls)
 
-    def each(lines: Callable[[PlanMember], Iterable[Line]]) -> dict[str, tuple[Line, ...]]:
+    def per_host(lines: Callable[[PlanMember], Iterable[Line]]) -> dict[str, tuple[Line, ...]]:
         return {member.host: tuple(lines(member)) for member in members}
 
-    bump = all(member.tools.can_bump for member in members)  # all must come to one revision
+    bump = all(member.tools.can_bump for member in members)  # all members must end up at the same revision
     log_in = [manual_commands.LOG_IN] if auth_enabled else []
     steps = {
-        "Stop what writes to etcd": {host.name: _stop(host, run) for host in hosts},
-        "Stop etcd, and keep it from starting": each(
-            lambda one: kinds.by_hand(one.deployment).fence(one.deployment, run)
+        "Stop the services that write to etcd": {host.name: _stop(host, run) for host in hosts},
+        "Stop etcd and prevent it from restarting": per_host(
+            lambda member: kinds.by_hand(member.deployment).fence(member.deployment, run)
         ),
-        "Find the db with the highest revision that can be read, or take a backup": each(lambda one: _look(one, run)),
-        "Copy that one file to every member: all must show the same checksum": each(
-            lambda one: [line("sha256sum", f"{work_of(one, run)}/chosen.db", note="copy it to this path first")]
+        "Choose the readable db with the highest revision, or use a backup": per_host(
+            lambda member: _look(member, run)
         ),
-        "Restore it beside the old data; go on only if that works on every host": each(
-            lambda one: _restore(one, run, cluster, bump=bump)
+        "Copy the chosen file to every member and check that the checksums match": per_host(
+            lambda member: [
+                line("sha256sum", f"{work_of(member, run)}/chosen.db", note="copy the file to this path first")
+            ]
         ),
-        "Set the old data aside, and move the new data in": each(lambda one: _swap(one, run)),
-        "Line by line: make each edit that a comment names, and remove any force-new-cluster": each(
-            lambda one: _configure(one, run, cluster)
+        "Restore the file next to the old data; continue only if this succeeds on every host": per_host(
+            lambda member: _restore(member, run, cluster, bump=bump)
         ),
-        "Start etcd on all hosts": each(lambda one: kinds.by_hand(one.deployment).start(one.deployment)),
-        "Check: every member is healthy, and all have one hash": each(lambda member: [*log_in, *_health(member)]),
-        "Bring the rest back; afterwards restart kubelet on every other node": {
+        "Set the old data aside and move the new data into place": per_host(lambda member: _swap(member, run)),
+        (
+            "Run these lines one at a time, make the edits described in the comments, and remove any "
+            "force-new-cluster setting"
+        ): per_host(lambda member: _configure(member, run, cluster)),
+        "Start etcd on all hosts": per_host(lambda member: kinds.by_hand(member.deployment).start(member.deployment)),
+        "Check that all members are healthy and report the same hash": per_host(
+            lambda member: [*log_in, *_health(member)]
+        ),
+        "Start the stopped services, then restart kubelet on all other nodes": {
             host.name: _back(host, run) for host in hosts
         },
     }
@@ -91,17 +101,18 @@ def _look(member: PlanMember, run: str) -> Iterable[Line]:
 
 def _restore(member: PlanMember, run: str, cluster: str, *, bump: bool) -> Iterable[Line]:
     trees = trees_of(member, run, "new")
-    words = [member.tools.etcdutl, "snapshot", "restore", f"{work_of(member, run)}/chosen.db", "--skip-hash-check"]
-    words += [f"{flag}={tree}" for flag, (tree, _) in zip(("--data-dir", "--wal-dir"), trees, strict=False)]
-    words += [f"--name={member.config.name}", f"--initial-cluster={cluster}", f"--initial-cluster-token={run}"]
-    words += [f"--initial-advertise-peer-urls={','.join(member.config.peer_urls)}"]
-    yield comment("if chosen.db is a backup, leave --skip-hash-check out: its checksum tells whether it is whole")
+    argv = [member.tools.etcdutl, "snapshot", "restore", f"{work_of(member, run)}/chosen.db", "--skip-hash-check"]
+    argv += [f"{flag}={tree}" for flag, (tree, _) in zip(("--data-dir", "--wal-dir"), trees, strict=False)]
+    argv += [f"--name={member.config.name}", f"--initial-cluster={cluster}", f"--initial-cluster-token={run}"]
+    argv += [f"--initial-advertise-peer-urls={','.join(member.config.peer_urls)}"]
+    yield comment("if chosen.db is a backup, omit --skip-hash-check so that its checksum is verified")
     if not bump:
         yield comment(
-            "this etcd cannot raise the revision, so it goes back: restart EVERY client afterwards, controllers too"
+            "this etcd version cannot bump the revision, so the revision will go backward: restart EVERY "
+            "client afterward, including controllers"
         )
-    yield line(*words, *([f"--bump-revision={BUMP}", "--mark-compacted"] if bump else []))
-    yield from (line("chown", "-R", f"--reference={folder}", tree) for tree, folder in trees)
+    yield line(*argv, *([f"--bump-revision={BUMP}", "--mark-compacted"] if bump else []))
+    yield from (line("chown", "-R", f"--reference={directory}", tree) for tree, directory in trees)
 
 
 def _swap(member: PlanMember, run: str) -> Iterable[Line]:
@@ -111,14 +122,14 @@ def _swap(member: PlanMember, run: str) -> Iterable[Line]:
         line(Syntax("!"), "ls", f"{snap}/db", matching(wal, "*.wal"), Syntax("2>/dev/null"), PIPE, "grep", "."),
         *manual_commands.moved(parts_of(member, run, "new"), back=True),
         line("chown", f"--reference={data}", f"{data}/member", snap, wal),
-        line("echo", "swapped", note="else stop here"),
+        line("echo", "swapped", note="stop here unless this prints: swapped"),
     )
 
 
 def _configure(member: PlanMember, run: str, cluster: str) -> Iterable[Line]:
-    words = kinds.by_hand(member.deployment)
+    manual = kinds.by_hand(member.deployment)
     changes = {"initial-cluster": cluster, "initial-cluster-token": run, "initial-cluster-state": "existing"}
-    return words.lift(member.deployment, run, changes, {}, member.config)
+    return manual.lift(member.deployment, run, changes, {}, member.config)
 
 
 def _health(member: PlanMember) -> Iterable[Line]:

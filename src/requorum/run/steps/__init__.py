@@ -1,5 +1,5 @@
-"""One module for each kind of step. ``do`` carries it out, also when it was half done before; ``undo`` takes it back.
+"""One module per step kind. ``do`` performs the step, and ``undo`` reverts it.
 
-Both are plain functions of the run and one member, both may be interrupted at any point and called again, and both
-look at the disk rather than at what they remember.
+Both take the run's context and a target. They inspect the disk instead of relying on remembered state, so they can be
+interrupted at any point and called again.
 """

@@ -1,7 +1,7 @@
-"""As soon as the proof has passed: a snapshot of what was proven.
+"""Start saving a snapshot in the background, after a recovery is verified or before a member is replaced.
 
-What it holds is settled when it begins: etcd sends what one read transaction sees. So the rest may come back while it is
-still being written.
+etcd streams a snapshot from a single read transaction, so its contents are fixed from the start. Other services can
+therefore restart while it is being written.
 """
 
 import time
@@ -23,12 +23,12 @@ from requorum.survey.member.endpoint import Denied
 
 BEGIN_SECONDS = 60.0
 NO_ROOM = ("no space left on device", "read-only file system", "disk quota exceeded")
-"""Of what a proven cluster does without its snapshot: everything else may say that it is not well any more."""
+"""Disk errors that let a verified recovery finish without its snapshot. Other errors may mean an unhealthy cluster."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Begun:
-    """Where the snapshot will be, where there is room for one."""
+    """The path where the snapshot will be saved, if there is enough disk space."""
 
     path: str
 
@@ -38,12 +38,12 @@ def by_hand(plan: Plan, _: None) -> tuple[Line, ...]:
 
 
 def name_of(plan: Plan) -> str:
-    """The file of the snapshot that a run takes: of what it proved, or before it changed anything."""
+    """Return the file name of the run's snapshot, which is taken before a replacement or after a recovery."""
     return "before.db" if plan.kind == "replace member" else "proven.db"
 
 
 def do(context: Context, _: None) -> Begun:
-    """Begin it, on the host of a member that runs, in this run's folder there; returns once bytes arrive."""
+    """Start saving a snapshot to the work directory of a running member, and return once data begins to arrive."""
     path, host = path_of(context), context.host(context.plan.speaker)
     if host.call(files.there, path):
         return Begun(path=str(path))
@@ -54,10 +54,10 @@ def do(context: Context, _: None) -> Begun:
     deadline = time.monotonic() + BEGIN_SECONDS
     while not saving.done() and not _begun(context, path):
         if time.monotonic() > deadline:
-            why = [reason for member in context.plan.started if (reason := context.dead(member.config))]
+            reasons = [reason for member in context.plan.started if (reason := context.dead(member.config))]
             raise RequorumError(
-                f"{context.plan.speaker.name} has sent nothing of a snapshot in {BEGIN_SECONDS:.0f} s"
-                + "".join(f"; {reason}" for reason in why)
+                f"{context.plan.speaker.name} sent no snapshot data within {BEGIN_SECONDS:.0f} s"
+                + "".join(f"; {reason}" for reason in reasons)
             )
         time.sleep(0.02)
     if saving.done():
@@ -66,12 +66,15 @@ def do(context: Context, _: None) -> Begun:
 
 
 def ended(context: Context, result: Callable[[], None]) -> str:
-    """Why space or access is lacking for a snapshot: the recovery does not hang on it. Empty where it was saved; raises
-    RequorumError where anything else is wrong, or where it was to be saved before anything is changed."""
+    """Call ``result`` to finish saving the snapshot. Return the message of a tolerated error, or an empty string.
+
+    A recovery tolerates a full or read-only disk and denied access. Any other error is raised. A replacement tolerates
+    no error, because it needs the snapshot before it changes anything.
+    """
     try:
         result()
     except RequorumError as err:
-        harmless = isinstance(err, Denied) or any(words in err.message.lower() for words in NO_ROOM)
+        harmless = isinstance(err, Denied) or any(phrase in err.message.lower() for phrase in NO_ROOM)
         if context.plan.kind == "replace member" or not harmless:
             raise
         return err.message
@@ -88,19 +91,19 @@ def path_of(context: Context) -> Path:
 
 
 def save(context: Context, path: Path) -> None:
-    """etcdctl writes ``PATH.part``, fsyncs it and renames it."""
+    """Save a snapshot to ``path``. etcdctl writes ``PATH.part``, fsyncs it and renames it."""
     member = context.plan.speaker
     host = context.host(member)
     limit = seconds_for(host.call(files.size_of, datadir.layout_of(member.place.data_dir).db))
     try:
         context.asked_of(member).text(["snapshot", "save", str(path)], limit)
     except commands.ProgramError as err:
-        raise RequorumError(f"{member.name}: a snapshot could not be saved: {err}") from err
+        raise RequorumError(f"{member.name}: cannot save a snapshot: {err}") from err
 
 
 STEP = StepType(
     kind="save snapshot",
-    does="begins to save a snapshot on the host of a member that runs; what it holds is settled then",
+    does="starts saving a point-in-time snapshot on the host of a running member",
     by_hand=by_hand,
     do=do,
     result=Begun,

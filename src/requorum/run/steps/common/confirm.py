@@ -1,4 +1,4 @@
-"""The operator's word: everything is known now, nothing has been moved yet."""
+"""Ask the operator to confirm, after all checks and before any data is moved."""
 
 from dataclasses import dataclass
 
@@ -25,64 +25,70 @@ class Confirmed:
 
 
 def by_hand(plan: Plan, _: None) -> tuple[Line, ...]:
-    return (comment(f"type {plan.cluster}"),)
+    return (comment(f"confirm by typing the cluster name: {plan.cluster}"),)
 
 
 def do(context: Context, _: None) -> Confirmed:
-    """Ask; a no leaves everything as it is, fenced and prepared."""
-    warned = "".join(f"{warning.text}.\n" for warning in pin_images.warnings(context.journal))
-    if not context.ask(warned + text(context)):
+    """Ask for confirmation. If the operator declines, stop the run and leave the fences and staged data in place."""
+    warnings = "".join(f"{warning.text}.\n" for warning in pin_images.warnings(context.journal))
+    if not context.ask(warnings + text(context)):
         raise StoppedMidway(
-            "not confirmed",
+            "the operation was not confirmed",
             code="not-confirmed",
-            changed="etcd is fenced, and everything is prepared; no member's data was changed",
-            hint=f"requorum resume {context.plan.run} asks again, requorum rollback {context.plan.run} lifts the fences",
+            changed="etcd is fenced and all preparation is complete; no member's data was changed",
+            hint=f"run `requorum resume {context.plan.run}` to be asked again, or "
+            f"`requorum rollback {context.plan.run}` to lift the fences",
         )
     return Confirmed(confirmed=context.plan.cluster)
 
 
 def text(context: Context) -> str:
-    """What will happen now, and what will be lost."""
+    """Return the confirmation prompt, which says what will happen and what will be lost."""
     plan = context.plan
     if plan.lost:
         return (
-            f"A snapshot is saved. {plan.lost} is removed from the cluster for good, so that kubeadm can join a host in its "
-            f"place; quorum holds throughout. Its disk was not read, and is not touched."
+            f"A snapshot has been saved. {plan.lost} will be permanently removed from the cluster, so that "
+            "kubeadm can join a replacement host. The cluster keeps quorum throughout. The member's disk was "
+            "not read and will not be changed."
         )
     if plan.kind == "replace member":
         return (
-            f"Everything is checked, and a snapshot is saved. {plan.replaced.name} ({plan.replaced.why}) is removed, its "
-            f"data set aside (kept until cleanup), and it joins again empty: no write is lost, quorum holds throughout."
+            f"All checks are complete, and a snapshot has been saved. {plan.replaced.name} "
+            f"({plan.replaced.why}) will be removed and will rejoin with an empty data dir. Its old data will "
+            "be set aside and kept until cleanup. No write is lost, and the cluster keeps quorum throughout."
         )
     names = ", ".join(member.name for member in plan.started)
-    less = _less(context) + (f"{FULL[0].upper()}{FULL[1:]}.\n" if plan.full else "") + _copies(plan)
+    preamble = _less(context) + (f"{FULL[0].upper()}{FULL[1:]}.\n" if plan.full else "") + _copies(plan)
     exception = rolled_back.exception(plan.rolled_back_writes)
     if plan.kind == "start as is":
         loss = f"no write is lost{exception}"
         if plan.loss_at_most < 0:
-            loss = f"what is lost cannot be known{exception}: {plan.unproven}"
+            loss = f"the loss cannot be determined{exception}: {plan.unproven}"
         elif plan.unproven:
             loss = (
-                f"no write is lost that the disks still show{exception}; "
-                f"that there were no others is not proven: {plan.unproven}"
+                f"no write that is still on the disks is lost{exception}; other writes may have been lost: "
+                f"{plan.unproven}"
             )
         elif plan.loss_at_most:
-            loss = f"what another cluster took in the meantime is lost, {at_most(plan.loss_at_most)}{exception}"
-        return f"{less}Everything is checked. Start {names} on their own disks (copies are kept): {loss}."
+            loss = (
+                "the writes that another cluster accepted in the meantime will be lost, "
+                f"{at_most(plan.loss_at_most)}{exception}"
+            )
+        return f"{preamble}All checks are complete. {names} will be started on the existing data (copies are kept): {loss}."
     built, audit = built_in(context), audit_of(context.journal)
-    changed = f"; its db file was last changed {context.source.modified}" if context.source.modified else ""
-    same = f"; it holds every record of {', '.join(audit.agree)}'s db up to there" if audit.agree else ""
-    others = "".join(f"\nNot so: {difference}." for difference in audit.differ)
-    raised = (
-        f" The revision goes on behind {built.revision + plan.bump}, so that no client is given one twice."
-        if plan.bump
-        else ""
+    modified = f" Its db file was last modified {context.source.modified}." if context.source.modified else ""
+    agreement = (
+        f" Up to that revision, it contains every db record from {', '.join(audit.agree)}." if audit.agree else ""
+    )
+    mismatches = "".join(f"\nMismatch: {difference}." for difference in audit.differ)
+    bump_note = (
+        f" Revisions will continue after {built.revision + plan.bump}, so that none is reused." if plan.bump else ""
     )
     return (
-        f"{less}Everything is checked: {context.source.id} came to revision {built.revision} in a real etcd"
-        f"{same}{changed}.{others}\n"
-        f"Now the data of {names} is set aside (kept until cleanup) and replaced: "
-        f"{loss_text(context.source.loss)}{exception}.{raised}"
+        f"{preamble}All checks are complete. Source {context.source.id} reached revision {built.revision} in a "
+        f"temporary etcd.{agreement}{modified}{mismatches}\n"
+        f"The data of {names} will now be set aside (kept until cleanup) and replaced: "
+        f"{loss_text(context.source.loss)}{exception}.{bump_note}"
     )
 
 
@@ -91,23 +97,23 @@ def _copies(plan: Plan) -> str:
         return ""
     built = " and built the source" if mirrors.builds_here(plan) else ""
     return (
-        f"No usable Python on {', '.join(plan.without_python)}: this machine has read their data{built}. Its copies in "
-        f"{mirrors.directory(plan)} are removed.\n"
+        f"No usable Python on {', '.join(plan.without_python)}, so this machine read the data{built}. The local "
+        f"copies in {mirrors.directory(plan)} have been removed.\n"
     )
 
 
 def _less(context: Context) -> str:
-    """What the fenced disks, read again, promise less than what the operator has seen before."""
-    decided = context.journal.decision
-    if decided is None or not decided.weaker:
+    """Describe how the re-survey's result is worse than the original plan, or return an empty string."""
+    decision = context.journal.decision
+    if decision is None or not decision.weaker:
         return ""
-    lines = "\n".join(f"  - {sentence}" for sentence in decided.weaker)
-    return f"The disks were read again, and promise less than the plan that you have seen:\n{lines}\n"
+    lines = "\n".join(f"  - {sentence}" for sentence in decision.weaker)
+    return f"The disks were read again after fencing, and the result is worse than the plan you were shown:\n{lines}\n"
 
 
 STEP = StepType(
     kind="the operator's word",
-    does="asks for the operator's word: everything is known now, and nothing has been moved yet",
+    does="asks the operator to confirm, after all checks and before any data is moved",
     by_hand=by_hand,
     do=do,
     result=Confirmed,

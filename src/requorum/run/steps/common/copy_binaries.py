@@ -1,4 +1,4 @@
-"""Bring etcd's programs to a host that lacks them, or has another minor version: from the operator, or another host."""
+"""Copy etcd binaries to a host that lacks the required minor version, from this machine, another host or an image."""
 
 from dataclasses import dataclass
 from pathlib import Path
@@ -20,7 +20,7 @@ LINK_SECONDS = 10.0
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Brought:
-    """Where they came from: a host, or an image."""
+    """The version of the copied binaries, and the host or image that they came from."""
 
     origin: str = ""
     version: str
@@ -33,39 +33,42 @@ def by_hand(plan: Plan, member: PlanMember) -> tuple[Line, ...]:
 
 
 def do(context: Context, member: PlanMember) -> Brought:
-    """Into this run's folder there; nothing is installed."""
+    """Copy the binaries into the run's work directory on the member's host. Nothing is installed system-wide."""
     host = context.host(member)
-    folder = Path(member.tools.folder)
-    host.call(files.make_dir, folder)
-    named = context.programs
-    will_do = named is not None and (named.minor == member.tools.minor or member.deployment.sealed_by)
-    if member.deployment.image and not will_do:
+    directory = Path(member.tools.folder)
+    host.call(files.make_dir, directory)
+    supplied = context.programs
+    use_supplied = supplied is not None and (supplied.minor == member.tools.minor or member.deployment.sealed_by)
+    if member.deployment.image and not use_supplied:
         return _out_of_image(context, member)
-    donor, theirs = _donor(context)
-    for source in (theirs.etcd, theirs.etcdctl, theirs.etcdutl):
-        target = folder / Path(source).name
+    donor, donor_binaries = _donor(context)
+    for source in (donor_binaries.etcd, donor_binaries.etcdctl, donor_binaries.etcdutl):
+        target = directory / Path(source).name
         digest = donor.call(files.sha256_of, Path(source))
         transfer.copy(donor, source, [(host, str(target))], digest, context.moved)
         host.call(files.make_executable, target)
-    return Brought(origin=donor.name, version=theirs.version)
+    return Brought(origin=donor.name, version=donor_binaries.version)
 
 
 def _out_of_image(context: Context, member: PlanMember) -> Brought:
-    """The member's own: of its version to the letter. An image of 3.5 may have no etcdutl: there etcdctl restores as well. It
-    gets a second name, not a copy: a killed run would leave half of one."""
-    host, folder = context.host(member), Path(member.tools.folder)
+    """Extract the binaries from the member's own image, so that the version matches exactly.
+
+    A 3.5 image may lack etcdutl, but its etcdctl can also restore snapshots. In that case etcdctl is hard-linked as
+    etcdutl, because a killed run could leave a copy incomplete.
+    """
+    host, directory = context.host(member), Path(member.tools.folder)
     image = member.deployment.image
-    names = kinds.of(member.deployment).copy_out(host, member.deployment, ("etcd", "etcdctl", "etcdutl"), folder)
+    names = kinds.of(member.deployment).copy_out(host, member.deployment, ("etcd", "etcdctl", "etcdutl"), directory)
     if "etcdutl" not in names and "etcdctl" in names:
         if versions.numbers(member.tools.version) >= versions.NO_RESTORE_IN_CTL:
             raise RequorumError(
-                f"image {image} has no etcdutl, and etcdctl of this version restores nothing",
-                hint=f"bring etcd's programs of version {member.tools.version} along: --etcd-dir DIR",
+                f"image {image} has no etcdutl, and this version of etcdctl cannot restore snapshots",
+                hint=f"supply etcd {member.tools.version} binaries with `--etcd-dir DIR`",
             )
-        host.call(commands.run, ["ln", "-f", folder / "etcdctl", folder / "etcdutl"], seconds=LINK_SECONDS)
-    version = host.call(binaries.find, [folder]).version
+        host.call(commands.run, ["ln", "-f", directory / "etcdctl", directory / "etcdutl"], seconds=LINK_SECONDS)
+    version = host.call(binaries.find, [directory]).version
     if versions.minor_of(version) != member.tools.minor:
-        raise RequorumError(f"{image} holds etcd {version}, planned was {member.tools.version}")
+        raise RequorumError(f"image {image} contains etcd {version}, but the plan expects {member.tools.version}")
     return Brought(origin=image, version=version)
 
 
@@ -76,13 +79,13 @@ def _donor(context: Context) -> tuple[Connection, Binaries]:
         if not member.bring_tools:
             return context.host(member), member.tools
     raise RequorumError(
-        "no host has etcd's programs of the right version", hint="name a folder that has them: --etcd-dir DIR"
+        "no host has etcd binaries of the required version", hint="supply the binaries with `--etcd-dir DIR`"
     )
 
 
 STEP = StepType(
     kind="bring tools",
-    does="brings etcd's programs of the right version to a host that lacks them, into the run's own folder",
+    does="copies etcd binaries of the required version to the run's work directory on a host that lacks them",
     by_hand=by_hand,
     do=do,
     result=Brought,

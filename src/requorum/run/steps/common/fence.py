@@ -1,4 +1,4 @@
-"""Make sure that nothing can start a member's etcd, stop the one that runs, and prove it by trying."""
+"""Prevent a member's etcd from starting, stop it if it is running, and test the fence with a start attempt."""
 
 import time
 from dataclasses import dataclass
@@ -17,7 +17,7 @@ from requorum.shellwords import Line
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Fenced:
-    """The processes that were ended, and what the attempt to start etcd came to."""
+    """The result of fencing: ``stopped`` lists the terminated PIDs, and ``refused`` is the outcome of the test start."""
 
     stopped: tuple[int, ...] = ()
     refused: str = ""
@@ -28,15 +28,18 @@ def by_hand(plan: Plan, member: PlanMember) -> tuple[Line, ...]:
 
 
 def do(context: Context, member: PlanMember) -> Fenced:
-    """Fence first (something may be restarting etcd every few seconds), then stop, then try to start."""
+    """Fence the member, stop its etcd, and check that a start attempt fails.
+
+    The fence comes first because a supervisor may be restarting etcd every few seconds.
+    """
     others = [other.name for other in context.plan.members if other.name != member.name]
-    changed = f"{member.name} runs on as it was" + (f"; {', '.join(others)} may be fenced" if others else "")
+    changed = f"{member.name} is still running, unchanged" + (f"; {', '.join(others)} may be fenced" if others else "")
     refuse_living(context, [member], changed)
-    kind, host, deployment = kinds.of(member.deployment), context.host(member), member.deployment
-    kind.fence(host, deployment, context.plan.run)
-    stopped = kind.stop(host, deployment, folders_of(member))
-    proof = kind.prove_fence(host, deployment, Path(context.tools(member).etcd), folders_of(member))
-    return Fenced(stopped=stopped, refused=proof[:300])
+    driver, host, deployment = kinds.of(member.deployment), context.host(member), member.deployment
+    driver.fence(host, deployment, context.plan.run)
+    stopped = driver.stop(host, deployment, folders_of(member))
+    start_outcome = driver.prove_fence(host, deployment, Path(context.tools(member).etcd), folders_of(member))
+    return Fenced(stopped=stopped, refused=start_outcome[:300])
 
 
 def undo(context: Context, member: PlanMember) -> None:
@@ -44,30 +47,35 @@ def undo(context: Context, member: PlanMember) -> None:
 
 
 def put_back(context: Context, member: PlanMember, fence: str) -> None:
-    """Replace the fence of this name by the member's own configuration; start etcd again if it ran before the run, and may.
+    """Replace the named fence with the member's original configuration, and restart etcd if it ran before the run.
 
-    A member that somebody had fenced before the run is as it was found: it stays fenced, and the configuration never passes
-    through where something could start it. One that was removed from its cluster is not started either: nobody knows it any
-    more; kubelet would start it as soon as its manifest is back.
+    A member that was already fenced before the run stays fenced, with no window in which it could start. A member that
+    was removed from the cluster is not restarted either. If that member is a static pod, it stays fenced, because
+    kubelet would start it as soon as its manifest returned.
     """
-    kind, host, run = kinds.of(member.deployment), context.host(member), context.plan.run
+    driver, host, run = kinds.of(member.deployment), context.host(member), context.plan.run
     removed = any(step.kind == "remove member" and step.id in context.journal.begun for step in context.steps())
-    holder = context.holder or member.deployment.fenced_by
-    holder = holder or (f"{BY_HAND}{run}" if removed and kind.STARTS_AT_ONCE else "")
-    kind.put_back(host, member.deployment, fence, holder)
-    if member.was_running and not holder and not removed and not host.call(processes.holders_of, folders_of(member)):
-        kind.start(host, member.deployment, Path(context.tools(member).etcd))
+    remaining_fence = context.holder or member.deployment.fenced_by
+    remaining_fence = remaining_fence or (f"{BY_HAND}{run}" if removed and driver.STARTS_AT_ONCE else "")
+    driver.put_back(host, member.deployment, fence, remaining_fence)
+    if (
+        member.was_running
+        and not remaining_fence
+        and not removed
+        and not host.call(processes.holders_of, folders_of(member))
+    ):
+        driver.start(host, member.deployment, Path(context.tools(member).etcd))
         if any(other.config.corrupt_check for other in context.plan.members):
             time.sleep(start.APART)
 
 
 STEP = StepType(
     kind="fence",
-    does="makes sure that nothing can start a member's etcd, stops the one that runs, and proves it by trying",
+    does="prevents a member's etcd from starting, stops it, and tests the fence with a start attempt",
     by_hand=by_hand,
     do=do,
     result=Fenced,
     undo=undo,
-    undoing="put the configuration back",
+    undoing="restore the original configuration",
     undone_in_turn=True,
 )

@@ -1,4 +1,4 @@
-"""Wait until the snapshot that was begun is whole."""
+"""Wait for the background snapshot to finish."""
 
 from dataclasses import dataclass
 from functools import partial
@@ -13,7 +13,7 @@ from requorum.shellwords import Line, comment
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Saved:
-    """A snapshot file on a host; ``size`` in bytes. ``failed``: why there is none."""
+    """A snapshot file on a host. ``size`` is in bytes. ``failed`` is the error message if the snapshot was not saved."""
 
     host: str
     path: str
@@ -22,11 +22,11 @@ class Saved:
 
 
 def by_hand(_: Plan, __: None) -> tuple[Line, ...]:
-    return (comment("the snapshot command has ended with status 0"),)
+    return (comment("wait for the snapshot command to exit with status 0"),)
 
 
 def do(context: Context, _: None) -> Saved:
-    """Wait for its end. A run that goes on in another process looks whether it is there, and takes one if it is not."""
+    """Wait for the background snapshot. If an earlier process started it and the file is missing, save a new one."""
     path, host = begin_snapshot.path_of(context), context.host(context.plan.speaker)
     failed = ""
     if context.saving:
@@ -39,7 +39,7 @@ def do(context: Context, _: None) -> Saved:
 
 STEP = StepType(
     kind="finish snapshot",
-    does="waits until the snapshot that was begun is whole",
+    does="waits for the background snapshot to finish",
     by_hand=by_hand,
     do=do,
     result=Saved,

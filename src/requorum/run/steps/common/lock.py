@@ -22,7 +22,7 @@ from requorum.shellwords import Line, Syntax, line
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Locked:
-    """The folder that holds what the run keeps for the member."""
+    """The result of locking a member. ``work`` is the run's work directory on the member's host."""
 
     work: str
 
@@ -30,13 +30,15 @@ class Locked:
 def by_hand(plan: Plan, member: PlanMember) -> tuple[Line, ...]:
     return (
         line("mkdir", "-p", "-m", "0700", work_of(member, plan.run)),
-        line("test", Syntax("!"), "-e", lock.path_of(member), note="otherwise another run is in progress"),
+        line("test", Syntax("!"), "-e", lock.path_of(member), note="if this fails, another run is in progress"),
     )
 
 
 def do(context: Context, member: PlanMember) -> Locked:
-    """Leave the plan beside the member's data, so that any machine can go on from there, and take the lock. What will be done on
-    its disk is tried now, while nothing is stopped."""
+    """Lock the member, and store the plan next to its data so that any machine can resume the run.
+
+    The disk operations that the run needs are tested first, before anything is stopped.
+    """
     refuse_living(context, [member])
     if context.plan.switches:
         _gate_image(context, member)
@@ -48,22 +50,27 @@ def do(context: Context, member: PlanMember) -> Locked:
     host.call(files.make_dir, work)
     if not host.call(files.there, work / "plan.json"):
         host.call(files.write_durably, work / "plan.json", msgspec.json.encode(context.journal.agreed))
-    over = partial(_is_over, context, member)
-    earlier = lock.take(host, member, context.plan.run, context.epoch, take_over=context.take_over, over=over)
+    is_stale = partial(_is_over, context, member)
+    earlier = lock.take(host, member, context.plan.run, context.epoch, take_over=context.take_over, over=is_stale)
     lock.act_alone(host, member)
     if journal.is_run_name(earlier):
         power.let_in(host, member)
         if member.pod_image:
             pin_images.unpin(host, earlier)
         context.journal.succeed(earlier, member)
-    if not context.plan.switches:  # one a day would add up, and a full disk must not keep etcd from being stopped
+    # Daily shutdowns would accumulate reserved space, and a full disk must not prevent etcd from being stopped.
+    if not context.plan.switches:
         host.call(append_only.reserve, work / "journal.jsonl", journal.ROOM)
     return Locked(work=str(work))
 
 
 def _is_over(context: Context, member: PlanMember, run: str) -> bool:
-    """Return whether the run that holds a member's lock can do no more: it has ended, or this run has locked a majority that
-    knows nothing of it. The member's host was down when that run was cleaned up, or when it failed to take its locks."""
+    """Return whether the run that holds a member's lock can no longer act.
+
+    This is true if that run has ended, or if it is inactive and the current run has locked a majority that has no
+    record of it. The second case arises if the member's host was down when that run was cleaned up or failed to acquire
+    its locks.
+    """
     if takeover.is_over(context.connections, context.members, run):
         return True
     locked = context.members[: [other.name for other in context.members].index(member.name)]
@@ -76,43 +83,43 @@ def _is_over(context: Context, member: PlanMember, run: str) -> bool:
 
 
 def gate_programs_and_image(context: Context, member: PlanMember) -> None:
-    """Raise Refused if a member lacks the image or the programs that the run needs. Only reads."""
+    """Raise Refused if a member lacks the image or the etcd binaries that the run needs. Changes nothing."""
     _gate_image(context, member)
     _gate_programs(context, member)
 
 
 def _gate_image(context: Context, member: PlanMember) -> None:
-    """Raise Refused where a pod that is to be started lacks an image: a registry may be down with the cluster."""
+    """Raise Refused if a pod that will be started has no local image. The registry may be down along with the cluster."""
     if not member.pod_image or member.role in ("keep", "leave fenced"):
         return
-    if why := kubelet.lacks_image(context.host(member), member.pod_image):
+    if reason := kubelet.lacks_image(context.host(member), member.pod_image):
         raise Refused(
-            f"{member.name} could not start: {why}",
+            f"{member.name} would fail to start: {reason}",
             code="start-blocked",
             changed="nothing was changed",
-            hint="bring it, then type the command again",
+            hint="pull or import the image, then rerun the command",
         )
 
 
 def _gate_programs(context: Context, member: PlanMember) -> None:
-    """Raise Refused where the source would be opened by the operator's programs, and they are of another minor version."""
-    named, opens = context.programs, member.name == context.plan.source_on and member.bring_tools
-    if named and opens and member.deployment.sealed_by and named.minor != member.tools.minor:
+    """Raise Refused if the source would be opened with operator-supplied binaries of the wrong minor version."""
+    supplied, opens_source = context.programs, member.name == context.plan.source_on and member.bring_tools
+    if supplied and opens_source and member.deployment.sealed_by and supplied.minor != member.tools.minor:
         raise Refused(
-            f"{named.folder} holds etcd {named.version}, and the data takes {member.tools.minor}",
+            f"{supplied.folder} contains etcd {supplied.version}, but the data requires {member.tools.minor}",
             code="version-mismatch",
             changed="nothing was changed",
-            hint=f"--etcd-dir DIR with etcd, etcdctl and etcdutl of {member.tools.minor}",
+            hint=f"supply etcd, etcdctl and etcdutl {member.tools.minor} with `--etcd-dir DIR`",
         )
 
 
 STEP = StepType(
     kind="lock",
-    does="takes a member's lock, and leaves the plan beside its data",
+    does="locks a member and stores the plan next to its data",
     by_hand=by_hand,
     do=do,
     result=Locked,
     again="always",
     unlocked=True,
-    in_turn=True,  # in the inventory's order: of two runs that begin together one gets all the locks
+    in_turn=True,  # in inventory order, so that one of two competing runs gets all the locks
 )

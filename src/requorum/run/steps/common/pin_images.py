@@ -1,4 +1,4 @@
-"""Keep kubelet from deleting the images of the pods that are about to be fenced: without a registry nothing would start again."""
+"""Prevent kubelet from deleting the images of fenced pods, which could not restart if the registry is down."""
 
 import contextlib
 from collections.abc import Iterator
@@ -20,7 +20,7 @@ from requorum.shellwords import Line, comment, line, operands
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Pinned:
-    """The ``images`` that are pinned; ``pressure`` says which of kubelet's thresholds a disk there crosses, if any."""
+    """The images pinned on a host. ``pressure`` describes the kubelet disk threshold that is crossed, if any."""
 
     images: tuple[str, ...] = ()
     pressure: str = ""
@@ -30,27 +30,30 @@ def by_hand(plan: Plan, host: PlanHost) -> tuple[Line, ...]:
     lines = (
         line(*CTR, "images", "label", *operands(image, f"{image_pins.PIN}=pinned")) for image in images_of(plan, host)
     )
-    return (*lines, comment("the same for the pause image"))
+    return (*lines, comment("repeat for the pause image"))
 
 
 def do(context: Context, host: PlanHost) -> Pinned:
-    """Count what the run will write against kubelet's thresholds, and pin."""
-    written = {
+    """Pin the images, and check whether the run's disk usage will cross one of kubelet's thresholds."""
+    needed_bytes = {
         member.place.data_dir: room_for(context, member) for member in context.members if member.host == host.name
     }
-    pressure = kubelet.disk_pressure(context.connections[host.name], written)
+    pressure = kubelet.disk_pressure(context.connections[host.name], needed_bytes)
     return Pinned(images=_pin(context, host, pressure), pressure=pressure)
 
 
 def renew(context: Context, host: PlanHost) -> None:
-    """Before pods start on a disk under pressure: pin what could not be pinned before, and bring back what is gone."""
+    """On a host under disk pressure, retry failed pins and restore deleted images. Call this before starting pods."""
     if pressure := _pressure(context.journal, host):
         _pin(context, host, pressure)
 
 
 def release(context: Context, host: PlanHost) -> bool:
-    """Unpin, and return True, unless a disk there is under pressure: kubelet may not have made the pods' containers yet, and
-    it is ``requorum cleanup`` that gives the room back."""
+    """Unpin the images unless the host is under disk pressure, and return whether they were unpinned.
+
+    Under pressure the pins must stay: kubelet may not have created the containers yet, and the space is not freed until
+    ``requorum cleanup``.
+    """
     if _pressure(context.journal, host):
         renew(context, host)
         return False
@@ -63,23 +66,26 @@ def undo(context: Context, host: PlanHost) -> None:
 
 
 def unpin(connection: Connection, run: str) -> None:
-    """Take a run's pins away on a host."""
+    """Remove a run's image pins from a host."""
     with _if_the_runtime_answers():
         connection.call(image_pins.unpin, kubelet.read(connection).socket, run)
 
 
 def warnings(journal: Journal) -> list[Reason]:
-    """The hosts on which kubelet will begin to make room, and what helps."""
+    """Return a warning for each host on which kubelet will start reclaiming disk space."""
     return [
         Reason(
             code="disk-pressure",
             subject=host.name,
-            text=f"{host.name}: {pinned.pressure}: make room there; "
+            text=f"{host.name}: {pinned.pressure}; free up disk space on that host; "
             + (
-                f"the images of the pods that this run stops are pinned until requorum cleanup {journal.plan.run} (an old "
-                f"containerd ignores pins: there a spare is kept, if it still has the image's layers)"
+                (
+                    f"the images of the stopped pods are pinned until you run `requorum cleanup {journal.plan.run}` "
+                    "(old containerd versions ignore pins, so a spare copy is kept if the image layers are still "
+                    "present)"
+                )
                 if pinned.images
-                else "the images of the pods that this run stops could not be pinned, and may have to be pulled again"
+                else "the images of the stopped pods could not be pinned and may have to be pulled again"
             ),
         )
         for host in journal.plan.hosts
@@ -102,7 +108,11 @@ def _pin(context: Context, host: PlanHost, pressure: str) -> tuple[str, ...]:
 
 @contextlib.contextmanager
 def _if_the_runtime_answers() -> Iterator[None]:
-    """One that is down deletes nothing, and is not started for this: kubelet would start etcd on the old disk."""
+    """Suppress container runtime errors, but still raise if the host is unreachable.
+
+    A stopped runtime deletes no images. It is not started just for pinning, because kubelet would then start etcd on
+    the old data.
+    """
     try:
         yield
     except Unreachable:
@@ -113,7 +123,7 @@ def _if_the_runtime_answers() -> Iterator[None]:
 
 STEP = StepType(
     kind="pin images",
-    does="keeps kubelet from deleting the images of the pods that are about to be fenced",
+    does="prevents kubelet from deleting the images of the pods that are about to be fenced",
     by_hand=by_hand,
     do=do,
     result=Pinned,

@@ -1,4 +1,4 @@
-"""The last look before anything is moved: fence, room, file systems, and permissions."""
+"""Check the fence, free space, file systems and permissions one last time before any data is moved."""
 
 from dataclasses import dataclass
 from pathlib import Path
@@ -18,7 +18,7 @@ from requorum.shellwords import Line, comment, line
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Fit:
-    """``free`` bytes beside the data dir."""
+    """The result of the preflight checks. ``free`` is the free space on the data dir's file system, in bytes."""
 
     free: int
 
@@ -26,13 +26,15 @@ class Fit:
 def by_hand(_: Plan, member: PlanMember) -> tuple[Line, ...]:
     return (
         line("df", member.place.data_dir),
-        comment("owner, mode, free space, that nothing runs on the files, and a rename"),
+        comment(
+            "check the owner, mode and free space, that no process has the files open, and that they can be renamed"
+        ),
     )
 
 
 def do(context: Context, member: PlanMember) -> Fit:
-    """Raises RequorumError with the first thing that would go wrong later."""
-    context.copies.close()  # every check that reads them is done
+    """Check a member, and raise RequorumError for the first problem that would make a later step fail."""
+    context.copies.close()  # no remaining check needs the local copies
     still_fenced(context, member)
     host = context.host(member)
     try_disk(context, member, START_BYTES)
@@ -40,27 +42,32 @@ def do(context: Context, member: PlanMember) -> Fit:
         copy_aside.compare(context, member)
     pin_images.renew(context, context.plan.host(member.host))
     if fault := kinds.of(member.deployment).fault_of_start(host, member.deployment):
-        raise RequorumError(f"{member.name} could not start: {fault}", hint="put that right, then resume")
+        raise RequorumError(f"{member.name} would fail to start: {fault}", hint="fix the problem, then resume the run")
     if member.role == "replace":
         _can_begin_empty(host, member)
     return Fit(free=host.call(files.free_bytes, Path(member.place.data_dir)))
 
 
 def _can_begin_empty(host: Connection, member: PlanMember) -> None:
-    """An etcd that starts on an empty WAL dir makes DIR.tmp beside it and renames it: its user must be let."""
+    """Raise RequorumError if etcd's user cannot write to the parent of a separate WAL directory.
+
+    When etcd starts without a WAL, it creates ``DIR.tmp`` in that parent and renames it.
+    """
     parent = Path(member.place.wal_dir).parent
     if not member.deployment.supervised or not member.place.wal_apart:
         return
     if not host.call(files.may_write, parent, member.deployment.user):
         raise RequorumError(
-            f"{member.name}: {member.deployment.user} may not write to {parent}, and etcd makes its WAL dir there",
-            hint=f"let {member.deployment.user} write to {parent} for the first start (chown, chmod), then resume",
+            f"{member.name}: user {member.deployment.user} cannot write to {parent}, where etcd creates its WAL "
+            "directory",
+            hint=f"give {member.deployment.user} write access to {parent} for the first start (with chown or "
+            "chmod), then resume the run",
         )
 
 
 STEP = StepType(
     kind="preflight",
-    does="looks at the fence, the room, the file systems and the permissions before anything is moved",
+    does="checks the fence, free space, file systems and permissions before any data is moved",
     by_hand=by_hand,
     do=do,
     result=Fit,

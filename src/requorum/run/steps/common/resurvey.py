@@ -1,7 +1,7 @@
-"""Now that nothing moves any more: read every disk in full and decide again. This decision is the one that is carried out.
+"""Read every disk in full after fencing, when the data can no longer change, and make the final decision.
 
-What it promises less than the plan that the operator agreed to is asked about before anything is moved; where nobody can be
-asked, the run ends here.
+If the result is worse than the approved plan, the operator must confirm it before any data is moved. A non-interactive
+run stops instead.
 """
 
 from collections.abc import Sequence
@@ -33,105 +33,121 @@ from requorum.verdict.model import Source, Verdict
 def by_hand(plan: Plan, _: None) -> tuple[Line, ...]:
     copies = (comment(mirrors.note(plan)),) if plan.without_python else ()
     return (
-        comment("every disk is read again, in full; the verdict must be the same"),
+        comment("read every disk again in full and check that the verdict is unchanged"),
         *copies,
         line("requorum", "survey", "--verify"),
     )
 
 
 def do(context: Context, _: None) -> LastLook:
-    """What is in force from here on. Raises Refused when it is less than was agreed to and nobody can be asked, or when
-    there is no plan any more."""
+    """Survey the fenced disks, and return the decision that the rest of the run follows.
+
+    Raise Refused if no plan is possible anymore, or if the result is worse than the approved plan and ``--yes`` rules
+    out a prompt.
+    """
     agreed = without(context.journal.agreed, context.journal.left_out)
     readers = mirrors.for_survey(context)
     survey = survey_again(agreed, context.connections, context.programs, readers)
     gate_silent(survey)
     verdict = decide(survey)
     changed = f"etcd is fenced on {', '.join(member.name for member in context.members)}; no member's data was changed"
-    back = f"requorum rollback {agreed.run} lifts the fences, then plan again: the new plan says what the disks say now"
-    if off := "".join(f" --powered-off {quote(host)}" for host in context.journal.left_out):
-        back = f"requorum rollback {agreed.run} lifts the fences, and requorum recover{off} then begins anew with the others"
+    hint = (
+        f"run `requorum rollback {agreed.run}` to lift the fences, then make a new plan from the current state of "
+        "the disks"
+    )
+    if flags := "".join(f" --powered-off {quote(host)}" for host in context.journal.left_out):
+        hint = (
+            f"run `requorum rollback {agreed.run}` to lift the fences, then `requorum recover{flags}` to start over "
+            "with the other hosts"
+        )
     elif agreed.without_python:
-        back = mirrors.way_back(agreed, verdict)
+        hint = mirrors.way_back(agreed, verdict)
     try:
-        now = plan_now(agreed, survey, verdict)
+        current = plan_now(agreed, survey, verdict)
     except RequorumError as err:
         raise Refused(
-            f"what the disks say now is not what the plan was made from: {err.message}",
+            f"the disks no longer match the plan: {err.message}",
             code="plan-outdated",
             changed=changed,
-            hint=back,
+            hint=hint,
         ) from err
-    less = weaker(agreed, now)
-    decided = effective_plan.decision(agreed, now, less, witnesses(verdict))
-    if bare := effective_plan.without_programs(agreed, effective_plan.decided_on(agreed, decided)):
+    regressions = weaker(agreed, current)
+    decision = effective_plan.decision(agreed, current, regressions, witnesses(verdict))
+    if missing_binaries := effective_plan.without_programs(agreed, effective_plan.decided_on(agreed, decision)):
         raise Refused(
-            f"{', '.join(bare)} can be started now and could not before, and has no programs of etcd",
+            f"no etcd binaries are available for {', '.join(missing_binaries)}, which can now be started but could not be "
+            "when the plan was made",
             code="binaries-missing",
             changed=changed,
-            hint=back,
+            hint=hint,
         )
-    if less and context.yes:
+    if regressions and context.yes:
         raise Refused(
-            f"the disks, read again in full, promise less than the plan that was agreed to: {'; '.join(less)}",
+            "the disks were read again in full, and the result is worse than the approved plan: "
+            f"{'; '.join(regressions)}",
             code="plan-weaker",
             changed=changed,
-            hint=f"{back}; requorum resume {agreed.run}, without --yes, asks you on a terminal",
+            hint=f"{hint}; or run `requorum resume {agreed.run}` in a terminal, without --yes, to review and "
+            "confirm the result",
         )
     return LastLook(
         verdict=verdict.kind,
         summary=verdict.summary,
-        source=now.source,
-        least_revision=now.least_revision,
-        decision=decided,
+        source=current.source,
+        least_revision=current.least_revision,
+        decision=decision,
     )
 
 
 def gate_silent(survey: Survey) -> None:
-    """Raise Unreachable where a host does not answer any more: that is no news of what its disk holds."""
-    why = {host.name: host.unreachable for host in survey.hosts}
-    silent = [member.host for member in survey.members if not member.reachable]
-    if silent:
-        raise Unreachable("; ".join(why.get(host) or f"{host}: no answer" for host in silent), hosts=silent)
+    """Raise Unreachable if a member's host has stopped responding, so that this is not mistaken for lost data."""
+    errors = {host.name: host.unreachable for host in survey.hosts}
+    unreachable = [member.host for member in survey.members if not member.reachable]
+    if unreachable:
+        raise Unreachable(
+            "; ".join(errors.get(host) or f"{host}: no response" for host in unreachable), hosts=unreachable
+        )
 
 
 def plan_now(agreed: Plan, survey: Survey, verdict: Verdict) -> Plan:
-    """The plan that would be made of what the disks say now: from the source that was agreed to while that is there, and
-    nothing else loses less (a source that the operator named is never passed over).
+    """Return a new plan for the current state of the disks.
 
-    Raises RequorumError where there is none: a gate forbids it, or nothing is left to rebuild from.
+    The approved source is kept if it still exists, and either the operator chose it explicitly or no alternative loses
+    fewer writes. Raise RequorumError if a safety check refuses the plan or no source is left.
     """
     if verdict.cluster_id != agreed.cluster_id:
         raise Refused(
-            f"the cluster id is {verdict.cluster_id:x}, it was {agreed.cluster_id:x}", code="cluster-id-changed"
+            f"the cluster ID changed from {agreed.cluster_id:x} to {verdict.cluster_id:x}", code="cluster-id-changed"
         )
-    wanted = agreed.source.id if agreed.source else ""
-    source = next((source for source in verdict.sources if source.id == wanted), None)
-    keeps = source is not None and (agreed.named or not _loses_less(verdict, source))
-    out = [name for member in agreed.members if member.role == "left out" for name in (member.name, member.host)]
-    out += names.voters_at(survey, [member for member in agreed.members if member.role == "left out"])
-    now = make_plan(
+    source_id = agreed.source.id if agreed.source else ""
+    source = next((source for source in verdict.sources if source.id == source_id), None)
+    keep_source = source is not None and (agreed.named or not _loses_less(verdict, source))
+    excluded = [name for member in agreed.members if member.role == "left out" for name in (member.name, member.host)]
+    excluded += names.voters_at(survey, [member for member in agreed.members if member.role == "left out"])
+    current = make_plan(
         survey,
         verdict,
         run=agreed.run,
         tools=agreed.tools,
-        powered_off=(*agreed.powered_off, *out),
+        powered_off=(*agreed.powered_off, *excluded),
         without=[member.name for member in agreed.only_read],
-        source_id=wanted if keeps else "",
-        named=agreed.named and keeps,
+        source_id=source_id if keep_source else "",
+        named=agreed.named and keep_source,
         held=holding_run(member.deployment for member in agreed.members),
     )
-    named = {reason.key: reason for reason in reasons_of(agreed) if reason.code in ("member-off", "member-dropped")}
-    kept = [
-        named.get(reason.key, reason)  # the first look knew the hosts that are off, and could name them
-        for reason in reasons_of(now)
-        if not (reason.code in ("member-off", "member-dropped") and reason.subject in out)
+    original_warnings = {
+        reason.key: reason for reason in reasons_of(agreed) if reason.code in ("member-off", "member-dropped")
+    }
+    warnings = [
+        original_warnings.get(reason.key, reason)  # only the first survey had the names of the powered-off hosts
+        for reason in reasons_of(current)
+        if not (reason.code in ("member-off", "member-dropped") and reason.subject in excluded)
     ]
-    return with_warnings(replace(now, seen_revision=agreed.seen_revision, powered_off=agreed.powered_off), kept)
+    return with_warnings(replace(current, seen_revision=agreed.seen_revision, powered_off=agreed.powered_off), warnings)
 
 
 def _loses_less(verdict: Verdict, source: Source) -> bool:
-    """Whether a start as is, or the best source, loses fewer writes than this one."""
+    """Return whether starting as is, or rebuilding from the best source, loses fewer writes than ``source``."""
     if verdict.start is not None:
         return source.loss.at_most != 0
     best = verdict.sources[0].loss
@@ -139,8 +155,11 @@ def _loses_less(verdict: Verdict, source: Source) -> bool:
 
 
 def witnesses(verdict: Verdict) -> tuple[str, ...]:
-    """The members whose dbs count: whatever is built must hold what they hold up to its revision. A db that a majority
-    outvotes is no source, and no witness."""
+    """Return the members whose dbs the rebuilt snapshot is checked against.
+
+    The snapshot must contain all their records up to its own revision. A db that disagrees with the majority is
+    excluded.
+    """
     return tuple(
         dict.fromkeys(
             source.member
@@ -153,18 +172,20 @@ def witnesses(verdict: Verdict) -> tuple[str, ...]:
 def survey_again(
     plan: Plan, connections: Connections, binaries: Binaries | None, readers: Connections | None = None
 ) -> Survey:
-    """Read every disk that a plan is about, in full; in the order of the first look, as findings name members in theirs."""
+    """Read every disk in a plan in full. Hosts keep their original order, so that findings list members the same way."""
     order = [host.name for host in plan.hosts]
-    about = [*(member for member in plan.members if member.role != "left out"), *plan.only_read]
+    included = [*(member for member in plan.members if member.role != "left out"), *plan.only_read]
     hosts = tuple(
         Host(name=member.host, roles=("etcd",), etcd=member.deployment.named, address=plan.host(member.host).address)
-        for member in sorted(about, key=lambda member: order.index(member.host))
+        for member in sorted(included, key=lambda member: order.index(member.host))
     )
-    at_hand = binaries or next((member.tools for member in plan.members if not member.deployment.supervised), None)
+    local_binaries = binaries or next(
+        (member.tools for member in plan.members if not member.deployment.supervised), None
+    )
     cluster = plan.cluster.rsplit("-", 1)[0]
     inventory = Inventory(path=Path("/"), cluster=cluster, hosts=hosts, tools=None, snapshots=())
     survey = gather.survey_hosts(
-        inventory, connections, at_hand, in_full=True, snapshots=plan.snapshots, readers=readers
+        inventory, connections, local_binaries, in_full=True, snapshots=plan.snapshots, readers=readers
     )
     members = tuple(_without_own(member, plan.run) for member in survey.members)
     survey = replace(survey, members=members, seen_revision=plan.seen_revision)
@@ -172,12 +193,12 @@ def survey_again(
 
 
 def only_reading(survey: Survey, names: Sequence[str]) -> Survey:
-    """The survey as it is once nothing may be written on some members' disks: none of them can be started."""
-    said = "it is left out by your word"
+    """Return the survey with the named members marked as read-only, so that none of them can be started."""
+    reason = "the member was excluded at your request"
     return replace(
         survey,
         members=tuple(
-            replace(member, place=replace(member.layout, read_only=True, obstacle=member.layout.obstacle or said))
+            replace(member, place=replace(member.layout, read_only=True, obstacle=member.layout.obstacle or reason))
             if member.name in names and member.layout
             else member
             for member in survey.members
@@ -186,36 +207,36 @@ def only_reading(survey: Survey, names: Sequence[str]) -> Survey:
 
 
 def _without_own(member: MemberEvidence, run: str) -> MemberEvidence:
-    """A member without what this very run has made beside its data: that is no news, and no danger."""
+    """Return a member's evidence without the current run's own files, so that they are not reported as leftovers."""
     if member.leftovers is None:
         return member
     runs = tuple(other for other in member.leftovers.runs if other.run != run)
     return replace(member, around=replace(member.leftovers, runs=runs))
 
 
-def another_to_the_letter(agreed: Plan, now: Plan) -> str:
-    """Why a plan that was saved for later does not fit what the disks say now, to the letter; empty when it does.
+def another_to_the_letter(agreed: Plan, current: Plan) -> str:
+    """Describe how a saved plan differs from the current one, or return an empty string if they match.
 
-    What is less than agreed to is told by :func:`requorum.procedures.regressions.weaker`; this is about the rest: logs that grew,
-    members that could be started and could not before.
+    :mod:`requorum.procedures.regressions` reports changes for the worse. This function covers the other changes, such
+    as a WAL that has grown or a member that has become startable.
     """
-    if now.kind != agreed.kind:
-        return f"it is {now.kind!r} now: {now.summary}"
-    if [(member.name, member.role) for member in now.members] != [
+    if current.kind != agreed.kind:
+        return f"the recovery method is now {current.kind!r}: {current.summary}"
+    if [(member.name, member.role) for member in current.members] != [
         (member.name, member.role) for member in agreed.members
     ]:
-        return f"the members to start are now {', '.join(member.name for member in now.started)}"
-    if now.first != agreed.first:
-        return f"those to start first are now {', '.join(now.first)}"
-    before, after = agreed.source, now.source
+        return f"the members to start are now {', '.join(member.name for member in current.started)}"
+    if current.first != agreed.first:
+        return f"the members to start first are now {', '.join(current.first)}"
+    before, after = agreed.source, current.source
     if before and after and (before.id, before.to_index, before.revision) != (after.id, after.to_index, after.revision):
-        return f"the source {after.id} now goes to entry {after.to_index} and revision {after.revision}"
+        return f"source {after.id} now ends at entry {after.to_index}, revision {after.revision}"
     return ""
 
 
 STEP = StepType(
     kind="look again",
-    does="reads every disk in full, and decides again: this decision is the one that is carried out",
+    does="reads every disk in full after fencing and makes the final decision",
     by_hand=by_hand,
     do=do,
     result=LastLook,

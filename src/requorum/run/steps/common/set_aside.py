@@ -1,4 +1,4 @@
-"""Set a member's old log and data aside, by rename on the same file system: first the log, then the data."""
+"""Set a member's old WAL aside, then its db, by renaming them within the same file system."""
 
 from dataclasses import dataclass
 from pathlib import Path
@@ -14,7 +14,7 @@ from requorum.shellwords import Line
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SetAside:
-    """How many files were moved; ``files`` are etcd's own as NAME BYTES."""
+    """The result of setting data aside. ``moved`` counts the files, and ``files`` lists etcd's files as ``NAME BYTES``."""
 
     moved: int
     files: tuple[str, ...] = ()
@@ -25,45 +25,52 @@ def by_hand(plan: Plan, member: PlanMember) -> tuple[Line, ...]:
 
 
 def do(context: Context, member: PlanMember) -> SetAside:
-    """Only etcd's own files move, into this run's folders beside them; their folders stay, and whatever else lies there. But an
-    etcd that begins empty removes all that lies in its WAL dir (wal.Create), so there everything is set aside."""
+    """Move etcd's files to the run's work directories, leaving the original directories and any other files in place.
+
+    For a replaced member, the other files are moved too, because an etcd that starts empty clears its WAL directory
+    (wal.Create).
+    """
     still_fenced(context, member)
     host, data_dir = context.host(member), Path(member.place.data_dir)
     if not host.call(files.there, data_dir):
         host.call(files.write_durably, context.work(member) / "made-data-dir", b"")
         host.call(files.make_dir, data_dir)
     moved = take_out(context, member, "old", others=member.role == "replace")
-    kept = [host.call(member_files.sizes_of, Path(part.kept), log=part.log) for part in parts(context, member, "old")]
-    return SetAside(moved=moved, files=tuple(one for some in kept for one in some))
+    listings = [
+        host.call(member_files.sizes_of, Path(part.kept), log=part.log) for part in parts(context, member, "old")
+    ]
+    return SetAside(moved=moved, files=tuple(file for listing in listings for file in listing))
 
 
 def undo(context: Context, member: PlanMember) -> None:
-    """Put the old log and the old data back; raises RequorumError unless every file is where it was."""
+    """Restore the old WAL and db. Raise RequorumError if any set-aside file is not back in place afterward."""
     put_in(context, member, "old", displaced="rolled-back")
-    host, made = context.host(member), context.work(member) / "made-data-dir"
-    before = STEP.of(context.journal, member.name)
-    now = [
-        one
+    host, marker = context.host(member), context.work(member) / "made-data-dir"
+    recorded = STEP.of(context.journal, member.name)
+    present = [
+        file
         for part in parts(context, member, "old")
-        for one in host.call(member_files.sizes_of, Path(part.folder), log=part.log)
+        for file in host.call(member_files.sizes_of, Path(part.folder), log=part.log)
     ]
-    if lost := sorted(set(before.files if before else ()) - set(now)):
+    if missing := sorted(set(recorded.files if recorded else ()) - set(present)):
         raise RequorumError(
-            f"{member.name}: {lost[0].split()[0]} was set aside and did not come back ({len(lost)} such files)",
-            hint=f"look for it below {context.work(member)}: nothing there is removed before requorum cleanup {context.plan.run}",
+            f"{member.name}: the set-aside file {missing[0].split()[0]} was not restored (files affected: "
+            f"{len(missing)})",
+            hint=f"look for the file under {context.work(member)}; nothing in that directory is deleted until "
+            f"you run `requorum cleanup {context.plan.run}`",
         )
-    if host.call(files.there, made):
+    if host.call(files.there, marker):
         host.call(files.remove_if_empty, Path(member.place.data_dir))
-        host.call(files.remove_made, made)
+        host.call(files.remove_made, marker)
 
 
 STEP = StepType(
     kind="set aside",
-    does="sets a member's old log and data aside by rename, on the same file system",
+    does="sets a member's old WAL and db aside by renaming them within the same file system",
     by_hand=by_hand,
     do=do,
     result=SetAside,
     undo=undo,
-    undoing="put the old data back",
+    undoing="restore the old data",
     moves_data=True,
 )

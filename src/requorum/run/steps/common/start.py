@@ -1,4 +1,4 @@
-"""Start a member's etcd, unless its supervisor already did."""
+"""Start a member's etcd, unless its supervisor has already started it."""
 
 from dataclasses import dataclass
 from pathlib import Path
@@ -12,13 +12,16 @@ from requorum.run.support.step_type import StepType
 from requorum.shellwords import Line
 
 APART = 0.7
-"""Seconds between two starts. With the initial corruption check, which Kubespray switches on, members that start at the
-same instant wait 15 s for each other (measured)."""
+"""Delay between member starts, in seconds.
+
+With the initial corruption check, which Kubespray enables, members that start simultaneously were measured to wait 15 s
+for each other.
+"""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Started:
-    """``already``: its supervisor had started it."""
+    """The result of starting a member. ``already`` is true if its supervisor had already started it."""
 
     already: bool
 
@@ -28,7 +31,7 @@ def by_hand(_: Plan, member: PlanMember) -> tuple[Line, ...]:
 
 
 def do(context: Context, member: PlanMember) -> Started:
-    """Does not wait for quorum: all members are started, then the proof waits for all."""
+    """Start the member without waiting for quorum. The verification step waits once all members are started."""
     host = context.host(member)
     if host.call(processes.holders_of, folders_of(member)):
         return Started(already=True)
@@ -39,11 +42,11 @@ def do(context: Context, member: PlanMember) -> Started:
 
 STEP = StepType(
     kind="start",
-    does="starts a member's etcd, unless its supervisor already did",
+    does="starts a member's etcd, unless its supervisor has already started it",
     by_hand=by_hand,
     do=do,
     result=Started,
-    again="always",  # somebody may have stopped it since
+    again="always",  # the member may have been stopped in the meantime
     moves_data=True,
     spaced=True,
 )

@@ -1,4 +1,4 @@
-"""Bring back what was stopped on a host, once quorum is proven; only what ran or was enabled before."""
+"""Restart a host's Kubernetes services once quorum is verified, if they were running or enabled before the run."""
 
 from collections.abc import Sequence
 from dataclasses import dataclass
@@ -19,8 +19,12 @@ from requorum.shellwords import THEN, Line, comment, line
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Returned:
-    """What was ``started``, and the API servers that came back but do not serve, with why. ``held`` is what stays stopped
-    because another run fences it, too, and by which."""
+    """The result of restarting a host's services.
+
+    - ``started``: the units and pods that were started.
+    - ``not_ready``: a message for each API server that was started but is not ready.
+    - ``held``: a message for each service that stays stopped because another run also fences it.
+    """
 
     started: tuple[str, ...] = ()
     not_ready: tuple[str, ...] = ()
@@ -28,58 +32,65 @@ class Returned:
 
 
 def by_hand(plan: Plan, host: PlanHost) -> tuple[Line, ...]:
-    """Units come back in reverse, only those that ran or were enabled; then the pods."""
-    fences, wanted = [drop_in(service.unit, plan.run) for service in host.services], _wanted(plan, host)
-    begin = line(*systemctl("start", *wanted)) if wanted else comment("nothing ran here before")
-    lines = [line("rm", "-f", *fences, THEN, *RELOAD), begin] if fences else []
+    """Return the commands that start the previously running or enabled units, and then the static pods."""
+    fences, units = [drop_in(service.unit, plan.run) for service in host.services], _wanted(plan, host)
+    start_line = (
+        line(*systemctl("start", *units))
+        if units
+        else comment("no units need to be started, because none were running before")
+    )
+    lines = [line("rm", "-f", *fences, THEN, *RELOAD), start_line] if fences else []
     return (*lines, *(restore_pod(pod, plan.run) for pod in host.pods))
 
 
 def do(context: Context, host: PlanHost) -> Returned:
-    """Take this run's fences away, and start units in reverse order; then kubelet is given its pods again: the API server, and
-    the rest once that is ready. What another run fences, too, comes back with the last of them."""
+    """Lift this run's fences, start the units, and restore the static pod manifests.
+
+    The API server pod is restored first, and the other pods once it is ready. A service that several runs fence starts
+    only when the last fence is lifted.
+    """
     connection = context.connections[host.name]
-    own = [context.plan.run, *stop_services.taken_over(context.plan)]
+    own_fences = [context.plan.run, *stop_services.taken_over(context.plan)]
     connection.call(
-        systemd.unfence, [service.unit for service in host.services], own, reload=not _tidied(context, host)
+        systemd.unfence, [service.unit for service in host.services], own_fences, reload=not _tidied(context, host)
     )
-    wanted = _wanted(context.plan, host)
-    connection.call(systemd.start, wanted, wait=True)
+    units = _wanted(context.plan, host)
+    connection.call(systemd.start, units, wait=True)
     servers = _servers(host)
-    _give_back(context, host, servers, own)
-    # An API server asks the etcd beside it, in kubeadm's layout: where that is to join anew, it waits for that.
-    joins = any(member.rejoins and member.host == host.name for member in context.plan.members)
-    not_ready = () if joins else why_not_ready(connection, host)
-    _give_back(context, host, [pod for pod in host.pods if pod not in servers], own)
-    held = _held(connection, host)
-    started = [name for name in (*wanted, *(pod.program for pod in host.pods)) if name not in held]
+    _give_back(context, host, servers, own_fences)
+    # With kubeadm, an API server uses its local etcd, so it cannot become ready until that member has rejoined.
+    rejoins = any(member.rejoins and member.host == host.name for member in context.plan.members)
+    not_ready = () if rejoins else why_not_ready(connection, host)
+    _give_back(context, host, [pod for pod in host.pods if pod not in servers], own_fences)
+    fenced = _held(connection, host)
+    started = [name for name in (*units, *(pod.program for pod in host.pods)) if name not in fenced]
     return Returned(
         started=tuple(started),
         not_ready=not_ready,
         held=tuple(
-            f"{name} on {host.name} stays stopped until run {' and '.join(by)} ends, too"
-            for name, by in held.items()
-            if not set(by) <= set(context.behind)
+            f"{name} on {host.name} stays stopped until run {' and '.join(runs)} also ends"
+            for name, runs in fenced.items()
+            if not set(runs) <= set(context.behind)
         ),
     )
 
 
 def _tidied(context: Context, host: PlanHost) -> bool:
-    """Whether systemd's reload can be left to the step that unlocks a member on this host."""
+    """Return whether a later unlock step on this host will reload systemd."""
     return any(step.kind == "unlock" and host_of(context.plan, step) == host.name for step in context.steps())
 
 
 def _wanted(plan: Plan, host: PlanHost) -> list[str]:
-    """The units to start: in the runbook's order after a recovery, the API server first in a startup."""
+    """Return the units to start: in reverse stop order after a recovery, or with the API server first in a startup."""
     return [service.unit for service in host.services[:: 1 if plan.switches else -1] if service.wanted]
 
 
 def why_not_ready(connection: Connection, host: PlanHost) -> tuple[str, ...]:
-    """Wait until the API servers of a host serve; returns why some do not."""
-    back = [pod for pod in _servers(host) if not parked_manifests.fences(connection, Path(pod.manifest))]
-    if not back or not kubelet.runs(connection):
+    """Wait for a host's API server pods, and return a message for each one that does not become ready."""
+    unfenced = [pod for pod in _servers(host) if not parked_manifests.fences(connection, Path(pod.manifest))]
+    if not unfenced or not kubelet.runs(connection):
         return ()
-    reasons = [controlplane.wait_ready(connection, pod) for pod in back]
+    reasons = [controlplane.wait_ready(connection, pod) for pod in unfenced]
     return tuple(reason for reason in reasons if reason)
 
 
@@ -94,29 +105,29 @@ def _give_back(context: Context, host: PlanHost, pods: Sequence[ControlPod], run
 
 
 def _held(connection: Connection, host: PlanHost) -> dict[str, Sequence[str]]:
-    """What other runs still fence, by its name, and which."""
+    """Return the units and pods that are still fenced, each with the runs that fence it."""
     states = (
         connection.call(systemd.show, [service.unit for service in host.services if service.wanted])
         if host.services
         else ()
     )
-    held: dict[str, Sequence[str]] = {unit.name: unit.fences for unit in states if unit.fences}
+    fenced: dict[str, Sequence[str]] = {unit.name: unit.fences for unit in states if unit.fences}
     pods = {pod.program: parked_manifests.fences(connection, Path(pod.manifest)) for pod in host.pods}
-    return held | {name: runs for name, runs in pods.items() if runs}
+    return fenced | {name: runs for name, runs in pods.items() if runs}
 
 
 def undo(context: Context, host: PlanHost) -> None:
-    """Before a rollback touches data: nothing may write meanwhile."""
+    """Stop the services again, so that they cannot write to etcd while the rollback moves data."""
     stop_services.stop(context, host)
 
 
 STEP = StepType(
     kind="start services",
-    does="brings back what was stopped on a host: units in reverse, then the control plane's pods",
+    does="restarts the stopped services on a host: the units in reverse order, then the control plane pods",
     by_hand=by_hand,
     do=do,
     result=Returned,
     undo=undo,
-    undoing="stop what writes to etcd",
+    undoing="stop the services that write to etcd",
     undone_after="stop services",
 )

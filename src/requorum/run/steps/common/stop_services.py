@@ -1,4 +1,4 @@
-"""Stop what writes to etcd on a host: only what runs or is enabled comes back."""
+"""Stop and fence the services on a host that write to etcd. Only running or enabled services are restarted later."""
 
 from dataclasses import dataclass
 from pathlib import Path
@@ -21,44 +21,49 @@ from requorum.shellwords import Line, line
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Stopped:
-    """Programs and units, in the order in which they were stopped."""
+    """The pods and units that were stopped, in order."""
 
     stopped: tuple[str, ...] = ()
 
 
 def by_hand(plan: Plan, host: PlanHost) -> tuple[Line, ...]:
-    """Pods and units are stopped in their order."""
+    """Return the commands that stop the host's static pods and units, in order."""
     names = [service.unit for service in host.services]
     lines = [fence_pod(pod, plan.run) for pod in host.pods]
-    lines += [line(*systemctl("stop", *names), note="and a fence for each, as for etcd")] if names else []
+    lines += [line(*systemctl("stop", *names), note="also fence each unit in the same way as etcd")] if names else []
     return (*lines, *map(stop_pod, host.pods))
 
 
 def do(context: Context, host: PlanHost) -> Stopped:
-    """Fence and stop them, in their order: a reboot in the middle brings none of them back. kubelet is stopped before the
-    containers of its pods are, so that nothing starts them again.
+    """Stop the host's services in order, and fence them so that a reboot cannot restart them.
 
-    The control plane gets little time to exit: plans have this step only where etcd has no leader, or it has already exited."""
-    refuse_living(context, context.members, "etcd runs on as it was; what writes to it may be stopped")
+    kubelet is stopped before its containers, so that it cannot restart them. The control plane gets only a short grace
+    period, because this step runs only if etcd has no leader or the control plane has already exited.
+    """
+    refuse_living(
+        context,
+        context.members,
+        "etcd is still running, unchanged; the services that write to it may have been stopped",
+    )
     for member in _to_fence(context, host):
         kinds.of(member.deployment).prepare(context.host(member), member.deployment)
     return fence(context.connections[host.name], host, context.plan.run, controlplane.GRACE_WITHOUT_ETCD)
 
 
 def _to_fence(context: Context, host: PlanHost) -> list[PlanMember]:
-    """The members that are fenced on a host after its services."""
+    """Return the members on a host that will be fenced after its services are stopped."""
     plan, fenced = context.plan, {step.member for step in context.steps() if step.kind == "fence"}
-    held = plan.kind == "shutdown" and plan.power.hold
-    return [member for member in plan.members if member.host == host.name and (held or member.name in fenced)]
+    fences_all = plan.kind == "shutdown" and plan.power.hold
+    return [member for member in plan.members if member.host == host.name and (fences_all or member.name in fenced)]
 
 
 def stop(context: Context, host: PlanHost) -> Stopped:
-    """Whatever lives."""
+    """Fence and stop the host's services without checking whether the cluster is live."""
     return fence(context.connections[host.name], host, context.plan.run)
 
 
 def fence(connection: Connection, host: PlanHost, run: str, grace: float = controlplane.GRACE_SECONDS) -> Stopped:
-    """The same, in the name of a run. A pod's process that outlasts ``grace`` seconds is killed."""
+    """Fence and stop a host's services on behalf of ``run``. Kill pod processes that outlast ``grace`` seconds."""
     controlplane.fence(connection, host.pods, run)
     connection.call(systemd.fence, [service.unit for service in host.services], run, shared=True)
     controlplane.stop(connection, host.pods, grace=grace)
@@ -66,55 +71,61 @@ def fence(connection: Connection, host: PlanHost, run: str, grace: float = contr
 
 
 def undo(context: Context, host: PlanHost) -> None:
-    """At the end of a rollback: as it was before, under the operator's own fence where it had that."""
-    connection, before = context.connections[host.name], taken_over(context.plan)
+    """Return the host's services to their state before the run, including any fence that the run took over."""
+    connection, inherited = context.connections[host.name], taken_over(context.plan)
     for member in _to_fence(context, host):
         kinds.of(member.deployment).forget(connection, member.deployment)
     for pod in host.pods:
         for run in fences_of(pod):
-            if run in before:
+            if run in inherited:
                 controlplane.fence(connection, [pod], run)
         controlplane.give_back(connection, [pod], context.plan.run)
     for service in host.services:
         for run in fences_of(service):
-            if run in before:
+            if run in inherited:
                 connection.call(systemd.fence, [service.unit], run, shared=True)
     connection.call(systemd.unfence, [service.unit for service in host.services], [context.plan.run])
     connection.call(systemd.start, [service.unit for service in reversed(host.services) if service.wanted], wait=False)
 
 
 def fences_of(stopped: Service | ControlPod) -> tuple[str, ...]:
-    """The runs that fenced it when it was found; a version before knew of one at most."""
+    """Return the runs that were fencing a unit or pod when it was surveyed. Older versions recorded at most one."""
     return stopped.fences or ((stopped.fenced_by,) if stopped.fenced_by else ())
 
 
 def taken_over(plan: Plan) -> frozenset[str]:
-    """The fences that a run takes over: those of ``requorum fence`` that this cluster's members had, those of a shutdown or a
-    startup, and those that an earlier run of this cluster left on a host that missed its end.
+    """Return the names of the existing fences that a run takes over:
 
-    Whatever else fences kubelet or an API server is of another cluster on the same hosts, and stays."""
-    own = {member.deployment.fenced_by for member in plan.members}
-    shared = {run for host in plan.hosts for service in host.services for run in service.fences}
-    shared |= {run for host in plan.hosts for pod in host.pods for run in pod.fences}
-    manual = {run for run in own if run.startswith(BY_HAND)}
-    return frozenset(manual | set(filter(is_power_run, own | shared)) | (shared & set(plan.earlier_runs)))
+    - fences that ``requorum fence`` placed on this cluster's members
+    - fences from a shutdown or startup
+    - fences that an earlier run of this cluster left on a host that was down when the run ended
+
+    Any other fence on kubelet or an API server belongs to another cluster on the same hosts, and stays in place.
+    """
+    member_fences = {member.deployment.fenced_by for member in plan.members}
+    service_fences = {run for host in plan.hosts for service in host.services for run in service.fences}
+    service_fences |= {run for host in plan.hosts for pod in host.pods for run in pod.fences}
+    manual = {run for run in member_fences if run.startswith(BY_HAND)}
+    return frozenset(
+        manual | set(filter(is_power_run, member_fences | service_fences)) | (service_fences & set(plan.earlier_runs))
+    )
 
 
 def keep_stopped(context: Context, host: PlanHost) -> None:
-    """Stop again what somebody has brought back since this run stopped it."""
+    """Stop the host's services again if any has been restarted or unfenced since this run stopped them."""
     connection, run = context.connections[host.name], context.plan.run
     states = connection.call(systemd.show, [service.unit for service in host.services]) if host.services else ()
-    up = any(unit.main_pid or run not in unit.fences for unit in states if unit.there)
-    if up or any(run not in parked_manifests.fences(connection, Path(pod.manifest)) for pod in host.pods):
+    restarted = any(unit.main_pid or run not in unit.fences for unit in states if unit.there)
+    if restarted or any(run not in parked_manifests.fences(connection, Path(pod.manifest)) for pod in host.pods):
         stop(context, host)
 
 
 STEP = StepType(
     kind="stop services",
-    does="stops what writes to etcd on a host, and fences it: a reboot brings none of it back",
+    does="stops the services on a host that write to etcd, and fences them so that a reboot cannot restart them",
     by_hand=by_hand,
     do=do,
     result=Stopped,
     undo=undo,
-    undoing="bring the rest back",
+    undoing="restart the stopped services",
 )

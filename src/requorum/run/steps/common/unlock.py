@@ -1,4 +1,4 @@
-"""Unlock a member at the end."""
+"""Unlock a member at the end of a run."""
 
 from dataclasses import dataclass
 
@@ -14,7 +14,7 @@ from requorum.survey.member import shutdown_record
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Unlocked:
-    """The folder that holds what the run set aside."""
+    """The result of unlocking a member. ``kept`` is the directory that contains the set-aside data."""
 
     kept: str
 
@@ -24,7 +24,7 @@ def by_hand(_: Plan, member: PlanMember) -> tuple[Line, ...]:
 
 
 def do(context: Context, member: PlanMember) -> Unlocked:
-    """Give the lock back; what was set aside stays until ``requorum cleanup``."""
+    """Release the member's lock. Set-aside data is kept until ``requorum cleanup``."""
     kinds.of(member.deployment).forget(context.host(member), member.deployment)
     if services := context.plan.host(member.host).services:
         context.host(member).call(systemd.tidy, [service.unit for service in services])
@@ -38,7 +38,7 @@ def do(context: Context, member: PlanMember) -> Unlocked:
 
 STEP = StepType(
     kind="unlock",
-    does="gives a member's lock back; what was set aside stays",
+    does="releases a member's lock and keeps the set-aside data",
     by_hand=by_hand,
     do=do,
     result=Unlocked,

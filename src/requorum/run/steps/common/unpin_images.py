@@ -1,4 +1,4 @@
-"""Leave the images to kubelet again, now that their pods are back."""
+"""Unpin the images once their pods are back, so that kubelet can garbage-collect them as usual."""
 
 from dataclasses import dataclass
 
@@ -14,7 +14,7 @@ from requorum.shellwords import Line, line, operands
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Unpinned:
-    """``kept``: the pins stay until ``requorum cleanup``."""
+    """The result of unpinning images. ``kept`` is true if the pins stay until ``requorum cleanup``."""
 
     kept: bool
 
@@ -26,7 +26,10 @@ def by_hand(plan: Plan, host: PlanHost) -> tuple[Line, ...]:
 
 
 def do(context: Context, host: PlanHost) -> Unpinned:
-    """Not where a member stays fenced: kubelet runs without it until it is replaced, which may be days away."""
+    """Unpin a host's images, unless its member stays fenced.
+
+    A fenced member's image is unused until the member is replaced, which may take days, so kubelet could delete it.
+    """
     deployments = [member.deployment for member in context.members if member.host == host.name]
     if any(kinds.of(deployment).fenced_by(context.connections[host.name], deployment) for deployment in deployments):
         return Unpinned(kept=True)
@@ -35,7 +38,7 @@ def do(context: Context, host: PlanHost) -> Unpinned:
 
 STEP = StepType(
     kind="unpin images",
-    does="leaves the images to kubelet again, now that their pods are back",
+    does="unpins the images once their pods are back",
     by_hand=by_hand,
     do=do,
     result=Unpinned,

@@ -1,4 +1,4 @@
-"""The proof: every started member healthy, at one revision with one hash, not below what was predicted."""
+"""Verify that all started members are healthy, agree on revision and hash, and have reached the expected revision."""
 
 from dataclasses import replace
 
@@ -16,26 +16,32 @@ from requorum.shellwords import Line, chain, line
 from requorum.survey.member.endpoint import Denied
 
 ALONE_SECONDS = 15.0
-"""So long a member with another peer URL than the cluster knows may take to join by itself: it calls the others, and is heard."""
+"""Seconds to wait for a member with a changed peer URL to join on its own, through its outgoing connections."""
 
 DECIDE = (
-    "keep every disk; requorum fence stops them all, and requorum recover then reads every disk in full, and asks you where "
-    "they do not tell which is right"
+    "keep every disk; run `requorum fence` to stop all members, then `requorum recover`, which reads every "
+    "disk in full and asks you to choose if it cannot determine which is correct"
 )
 
 
 def by_hand(plan: Plan, _: None) -> tuple[Line, ...]:
-    etcdctl, equal = ctl(plan.started), f"equal on all, at revision {plan.least_revision} or later"
+    etcdctl, hash_note = (
+        ctl(plan.started),
+        f"the hash must match on all members, at revision {plan.least_revision} or later",
+    )
     lines = [
         line(*etcdctl, "endpoint", "health"),
         line(*etcdctl, "endpoint", "status", "-w", "table"),
-        line(*ctl(plan.started, slow=True), "endpoint", "hashkv", note=equal),
+        line(*ctl(plan.started, slow=True), "endpoint", "hashkv", note=hash_note),
         line(*etcdctl, "alarm", "list"),
         *(_room_by_hand(plan) if plan.full else ()),
     ]
     for member in plan.started:
         if member.moved:
-            urls, note = ",".join(member.config.peer_urls), f"the id of {member.name}; only if it does not join"
+            urls, note = (
+                ",".join(member.config.peer_urls),
+                f"only if {member.name} does not join; replace ID with its member ID",
+            )
             lines.append(line(*etcdctl, "member", "update", "ID", f"--peer-urls={urls}", note=note))
     return tuple(lines)
 
@@ -43,26 +49,29 @@ def by_hand(plan: Plan, _: None) -> tuple[Line, ...]:
 def _room_by_hand(plan: Plan) -> tuple[Line, ...]:
     etcdctl = ctl(plan.started, slow=True)
     return (
-        line(*etcdctl, "compact", "--physical", "REVISION", note="the one before the newest"),
+        line(*etcdctl, "compact", "--physical", "REVISION", note="replace REVISION with the current revision minus 1"),
         chain(*(line(*ctl((member,), slow=True), "defrag") for member in plan.started)),
         line(
             *etcdctl,
             "alarm",
             "disarm",
-            note="if a db stays over its quota, first raise quota-backend-bytes and restart its member",
+            note="if a db still exceeds its quota, first raise quota-backend-bytes and restart that member",
         ),
     )
 
 
 def do(context: Context, _: None) -> Proof:
-    """Raises RequorumError with the first thing that is not as promised. Done again, because the power may have failed since, the
-    first proof stands: a rollback counts from there what was written."""
-    told = _make_known(context)
-    later = [member.rejoins for member in context.plan.members if member.rejoins]
-    before = STEP.of(context.journal)
-    quiet = context.plan.kind != "replace member" and before is None
+    """Verify the cluster, and raise RequorumError for the first check that fails.
+
+    A resumed run verifies again, because the power may have failed in the meantime. It still returns the first result,
+    which a rollback uses as the baseline for counting writes.
+    """
+    url_warnings = _make_known(context)
+    rejoining = [member.rejoins for member in context.plan.members if member.rejoins]
+    first_result = STEP.of(context.journal)
+    quiet = context.plan.kind != "replace member" and first_result is None
     try:
-        proof = prove.prove(context.asked(), context.least_revision, context.dead, quiet=quiet, later=later)
+        proof = prove.prove(context.asked(), context.least_revision, context.dead, quiet=quiet, later=rejoining)
     except Denied as err:
         if context.plan.kind == "replace member":
             raise
@@ -70,15 +79,16 @@ def do(context: Context, _: None) -> Proof:
     except prove.Different as err:
         if context.plan.kind != "replace member":
             raise
-        return prove.unequal(context.asked(), f"{err.message}; {DECIDE}")  # the new member votes: no run can mend that
-    if before is not None:
-        return before
-    made = nospace.make(context, context.asked(), proof) if proof.hash else ()
-    if made:
-        proof = prove.compare(context.asked(), context.least_revision, quiet=quiet, later=later)
+        # The new member is already a voter, so neither a resume nor a rollback can fix this.
+        return prove.unequal(context.asked(), f"{err.message}; {DECIDE}")
+    if first_result is not None:
+        return first_result
+    quota_warnings = nospace.make(context, context.asked(), proof) if proof.hash else ()
+    if quota_warnings:
+        proof = prove.compare(context.asked(), context.least_revision, quiet=quiet, later=rejoining)
     if context.plan.kind != "replace member" and proof.hash:
         proof = replace(proof, notes=(*proof.notes, *aftercare.look(context.asked()[0])))
-    proof = add_warnings(proof, *told, *made)
+    proof = add_warnings(proof, *url_warnings, *quota_warnings)
     plan = context.plan
     reached = proof.revision - plan.bump
     if reached < plan.seen_revision and not any(reason.code == "seen-revision-lost" for reason in reasons_of(plan)):
@@ -87,38 +97,46 @@ def do(context: Context, _: None) -> Proof:
 
 
 def _make_known(context: Context) -> list[Reason]:
-    """Tell the cluster the new peer URLs of members that moved, where they do not join without it: then it is not left to the
-    operator, as nothing would come of the run. Returns what was done; done again, it changes nothing."""
-    out = []
+    """Update the peer URLs of members that have changed address and do not join on their own.
+
+    The update is automatic because the run cannot finish without it. Return a warning for each update. Repeated calls
+    change nothing.
+    """
+    warnings = []
     moved = {member.config.name: member for member in context.plan.started if member.moved}
-    for asked in context.asked():
-        if asked.config.name not in moved:
+    for client in context.asked():
+        if client.config.name not in moved:
             continue
         try:
-            prove.wait_healthy(asked, context.dead, ALONE_SECONDS)
+            prove.wait_healthy(client, context.dead, ALONE_SECONDS)
         except RequorumError:
-            speakers = [member for member in context.plan.started if member.name in context.plan.first]
-            peer = next((peer for peer in member_api.listed(context, speakers) if peer.name == asked.config.name), None)
-            urls = asked.config.peer_urls
+            first_members = [member for member in context.plan.started if member.name in context.plan.first]
+            peer = next(
+                (peer for peer in member_api.listed(context, first_members) if peer.name == client.config.name), None
+            )
+            urls = client.config.peer_urls
             if peer is not None and not set(urls) & set(peer.peer_urls):
-                member_api.ctl(context, speakers, "member", "update", f"{peer.id:x}", f"--peer-urls={','.join(urls)}")
-                out.append(
+                member_api.ctl(
+                    context, first_members, "member", "update", f"{peer.id:x}", f"--peer-urls={','.join(urls)}"
+                )
+                warnings.append(
                     Reason(
                         code="peer-url-updated",
-                        subject=asked.name,
-                        text=f"{peer.name} did not join while the cluster knew it at {', '.join(peer.peer_urls)}: "
-                        f"it was made known at {', '.join(urls)} (member update)",
+                        subject=client.name,
+                        text=f"{peer.name} did not join under its old peer URL {', '.join(peer.peer_urls)}, so "
+                        f"the URL was changed to {', '.join(urls)} with `etcdctl member update`",
                     )
                 )
-    return out
+    return warnings
 
 
 STEP = StepType(
     kind="prove",
-    does="proves the result: every started member healthy, at one revision with one hash, not below what was predicted",
+    does="verifies that all started members are healthy, agree on revision and hash, and have reached the "
+    "expected revision",
     by_hand=by_hand,
     do=do,
     result=Proof,
     again="always",
-    waits=f"until every member is healthy, {prove.HEALTH_SECONDS:.0f} s at most",
+    waits=f"waiting up to {prove.HEALTH_SECONDS:.0f} s for all members to become healthy",
 )

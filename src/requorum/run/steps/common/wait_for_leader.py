@@ -1,4 +1,4 @@
-"""Wait until the members that were started first have a leader; only then may the others join."""
+"""Wait for the members that were started first to elect a leader. The others must not join before then."""
 
 from dataclasses import dataclass
 
@@ -12,18 +12,18 @@ from requorum.shellwords import Line, line
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Led:
-    """The members that are healthy."""
+    """The members that were started first and have become healthy."""
 
     healthy: tuple[str, ...]
 
 
 def by_hand(plan: Plan, _: None) -> tuple[Line, ...]:
     first = [member for member in plan.members if member.name in plan.first]
-    return (line(*ctl(first), "endpoint", "health", note="until every one is healthy"),)
+    return (line(*ctl(first), "endpoint", "health", note="repeat until all of these members are healthy"),)
 
 
 def do(context: Context, _: None) -> Led:
-    """Raises RequorumError when they do not become healthy in time."""
+    """Wait for the members that were started first to become healthy. Raise RequorumError on timeout."""
     plan = context.plan
     for member in plan.started:
         if member.name in plan.first:
@@ -33,9 +33,9 @@ def do(context: Context, _: None) -> Led:
 
 STEP = StepType(
     kind="wait for a leader",
-    does="waits until the members that were started first have a leader; only then may the others join",
+    does="waits for the members that were started first to elect a leader before the others join",
     by_hand=by_hand,
     do=do,
     result=Led,
-    waits=f"{prove.HEALTH_SECONDS:.0f} s at most",
+    waits=f"waiting up to {prove.HEALTH_SECONDS:.0f} s for a leader",
 )

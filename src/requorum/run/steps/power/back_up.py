@@ -1,4 +1,4 @@
-"""Before a shutdown: a snapshot through a voter that serves, read in full, and the same bytes on every member's host."""
+"""Before a shutdown, save a snapshot from a healthy voter, verify it, and copy it to every member's host."""
 
 from pathlib import Path
 
@@ -26,15 +26,15 @@ def by_hand(plan: Plan, _: None) -> tuple[Line, ...]:
     path = below(plan, plan.speaker, NAME)
     return (
         line(*ctl((plan.speaker,)), "snapshot", "save", path),
-        line("etcdutl", "snapshot", "status", path, note="then copy it to every host"),
+        line("etcdutl", "snapshot", "status", path, note="then copy the snapshot to every host"),
     )
 
 
 def do(context: Context, _: None) -> Outcome:
-    """Returns where it lies, as ``HOST:PATH``."""
+    """Save and distribute the snapshot. The result lists each copy as ``HOST:PATH``."""
     return power.optional(
         context,
-        Reason(code="snapshot-not-saved", text="no snapshot was put on the hosts"),
+        Reason(code="snapshot-not-saved", text="no snapshot was saved to the hosts"),
         lambda: _everywhere(context),
         share=0.6,
     )
@@ -48,7 +48,7 @@ def _everywhere(context: Context) -> Outcome:
     db = host.call(data_dir.read_snapshot, str(path), owner.host, in_full=True).db
     if not isinstance(db, DbEvidence) or not db.sound:
         raise RequorumError(
-            f"the snapshot that {owner.name} gave is damaged", hint=f"requorum inspect {quote(path)} shows how"
+            f"the snapshot from {owner.name} is damaged", hint=f"run `requorum inspect {quote(path)}` for details"
         )
     copies = [(member, str(context.work(member) / NAME)) for member in context.members]
     distribute.send(
@@ -59,12 +59,12 @@ def _everywhere(context: Context) -> Outcome:
     )
     if db.status:
         return result
-    text = f"the snapshot was not read in full on {owner.host}"
+    text = f"the snapshot on {owner.host} was not fully verified"
     return add_warnings(result, Reason(code="snapshot-not-verified", subject=owner.host, text=text))
 
 
 def prune(context: Context, member: PlanMember) -> None:
-    """Remove the snapshots of all but the last shutdowns: one each night would fill etcd's own disk."""
+    """Delete the snapshots of all but the most recent shutdowns. Nightly shutdowns would otherwise fill etcd's disk."""
     host, work = context.host(member), Path(member.place.work)
     runs = [name for name in host.call(files.names_in, work) if name.endswith(SHUTDOWN) and name != context.plan.run]
     earlier = [path for run in runs if host.call(files.there, path := work / run / NAME)]
@@ -74,7 +74,7 @@ def prune(context: Context, member: PlanMember) -> None:
 
 STEP = StepType(
     kind="back up",
-    does="saves a snapshot, reads it in full, and puts it on every member's host",
+    does="saves a snapshot, verifies it, and copies it to every member's host",
     by_hand=by_hand,
     do=do,
     result=Outcome,

@@ -1,4 +1,4 @@
-"""Cordon every node that is not cordoned yet, so that the first to come back does not get all the pods."""
+"""Cordon all schedulable nodes, so that the first node to come back does not receive all the pods."""
 
 from requorum.kubernetes import cordons, nodes
 from requorum.procedures.model import Plan
@@ -12,33 +12,35 @@ from requorum.shellwords import Line, line
 
 def by_hand(_: Plan, __: None) -> tuple[Line, ...]:
     return (
-        line("kubectl", "get", "nodes", note="note those that are SchedulingDisabled"),
-        line("kubectl", "cordon", "NODE...", note="all others"),
+        line("kubectl", "get", "nodes", note="note which nodes are already SchedulingDisabled"),
+        line("kubectl", "cordon", "NODE...", note="all the other nodes"),
     )
 
 
 def do(context: Context, _: None) -> Outcome:
-    """Returns the nodes that a shutdown has cordoned, and leaves those that somebody else had."""
+    """Cordon the nodes. In the result, ``done`` lists those cordoned by a shutdown, and ``left`` those by anyone else."""
 
-    def go_on() -> None:
+    def check_deadline() -> None:
         context.go_on()
         if power.spare(context) <= 0:
-            raise TimeoutError("the time ran out")
+            raise TimeoutError("timed out")
 
     def cordon() -> Outcome:
         if (kubectl := power.kubectl(context)) is None:
             return Outcome()
-        every = nodes.listed(kubectl)
-        cordons.change(kubectl, [node for node in every if not node.spec.unschedulable], cordon=True, go_on=go_on)
+        all_nodes = nodes.listed(kubectl)
+        cordons.change(
+            kubectl, [node for node in all_nodes if not node.spec.unschedulable], cordon=True, go_on=check_deadline
+        )
         recorded = set(context.plan.power.cordoned)
         others = dict.fromkeys(
-            node.name for node in every if node.spec.unschedulable and not node.cordoned_by_us(recorded)
+            node.name for node in all_nodes if node.spec.unschedulable and not node.cordoned_by_us(recorded)
         )
-        return Outcome(done=tuple(node.name for node in every if node.name not in others), left=tuple(others))
+        return Outcome(done=tuple(node.name for node in all_nodes if node.name not in others), left=tuple(others))
 
     return power.optional(context, Reason(code="nodes-not-cordoned", text="not every node was cordoned"), cordon)
 
 
 STEP = StepType(
-    kind="cordon", does="cordons the nodes, the control plane's last", by_hand=by_hand, do=do, result=Outcome
+    kind="cordon", does="cordons the workers, then the control plane nodes", by_hand=by_hand, do=do, result=Outcome
 )

@@ -1,4 +1,4 @@
-"""Evict the pods: of the workers, then of the control plane's nodes. What does not go in time is the operator's to decide."""
+"""Drain the workers, then the control plane nodes. If pods remain at the timeout, ask whether to continue."""
 
 import time
 from concurrent.futures import ThreadPoolExecutor
@@ -19,18 +19,18 @@ from requorum.shellwords import Line, line
 
 AT_ONCE = 16
 TRY_SECONDS = 10.0
-"""kubectl is called anew after so long, so that a Ctrl-C is heard."""
+"""Time limit for one ``kubectl drain`` call, in seconds. Short, repeated calls keep Ctrl-C responsive."""
 
 
 def by_hand(plan: Plan, _: None) -> tuple[Line, ...]:
     timeout = f"--timeout={plan.power.drain:.0f}s"
-    return (line("kubectl", "drain", *nodes.DRAIN, timeout, "NODE", note="each, workers first"),)
+    return (line("kubectl", "drain", *nodes.DRAIN, timeout, "NODE", note="repeat for each node, workers first"),)
 
 
 def do(context: Context, _: None) -> Outcome:
-    """Raises RequorumError where pods are left, unless the operator lets the run go on."""
+    """Drain the nodes. Raise RequorumError if pods remain, unless the shutdown is forced or the operator confirms."""
     if not (cordoned := cordon.STEP.of(context.journal)) or cordoned.warnings:
-        # kubectl would cordon them in its own name
+        # `kubectl drain` would cordon the nodes itself, and they would not be marked as cordoned by requorum.
         return add_warnings(Outcome(), Reason(code="nodes-not-drained", text="no node was drained"))
     outcome = power.optional(
         context, Reason(code="nodes-not-drained", text="not every node was drained"), lambda: _all(context)
@@ -38,9 +38,13 @@ def do(context: Context, _: None) -> Outcome:
     if not outcome.left or context.plan.power.force:
         return outcome
     warnings = abridged_warnings(reasons_of(outcome))
-    question = "\n".join([*warnings, "If you go on, those pods end with their machines."])
+    question = "\n".join(
+        [*warnings, "If you continue, the remaining pods will be terminated when their machines shut down."]
+    )
     if context.yes or not context.ask(question):
-        raise RequorumError("; ".join(warnings), hint="requorum shutdown without --drain leaves those pods")
+        raise RequorumError(
+            "; ".join(warnings), hint="run `requorum shutdown` without --drain to shut down without evicting these pods"
+        )
     return outcome
 
 
@@ -49,34 +53,36 @@ def _all(context: Context) -> Outcome:
         return Outcome()
     deadline = time.monotonic() + min(context.plan.power.drain, power.spare(context) - TRY_SECONDS)
     ready = [node for node in nodes.listed(kubectl) if node.ready and node.spec.unschedulable]
-    held: dict[str, str] = {}
-    for last in (False, True):
-        names = [node.name for node in ready if node.control_plane == last]
+    errors: dict[str, str] = {}
+    for control_plane in (False, True):
+        names = [node.name for node in ready if node.control_plane == control_plane]
         with ThreadPoolExecutor(process_limit(AT_ONCE)) as pool:
-            held.update(zip(names, pool.map(lambda name: _one(context, kubectl, name, deadline), names), strict=True))
+            errors.update(zip(names, pool.map(lambda name: _one(context, kubectl, name, deadline), names), strict=True))
     result = Outcome(
-        done=tuple(name for name, why in held.items() if not why),
-        left=tuple(name for name, why in held.items() if why),
+        done=tuple(name for name, error in errors.items() if not error),
+        left=tuple(name for name, error in errors.items() if error),
     )
     return with_warnings(
         result,
         (
-            Reason(code="nodes-not-drained", subject=name, text=f"{name} was not drained in time: {why}")
-            for name, why in held.items()
-            if why
+            Reason(code="nodes-not-drained", subject=name, text=f"{name} was not drained in time: {error}")
+            for name, error in errors.items()
+            if error
         ),
     )
 
 
 def _one(context: Context, kubectl: Kubectl, name: str, deadline: float) -> str:
-    if (left := deadline - time.monotonic()) <= 0:
-        return "its turn did not come"
-    return power.until(context, lambda: nodes.drain(kubectl, name, min(TRY_SECONDS, left)), left, lambda why: not why)
+    if (remaining := deadline - time.monotonic()) <= 0:
+        return "the time limit expired before draining started"
+    return power.until(
+        context, lambda: nodes.drain(kubectl, name, min(TRY_SECONDS, remaining)), remaining, lambda error: not error
+    )
 
 
 STEP = StepType(
     kind="drain",
-    does="evicts the pods of the workers, then of the control plane's nodes",
+    does="drains the workers, then the control plane nodes",
     by_hand=by_hand,
     do=do,
     result=Outcome,

@@ -1,4 +1,4 @@
-"""Before etcd stops: no writer is left, and every member has applied the same entry and answers with the same hash."""
+"""Before etcd stops, block the remaining clients and wait for all members to reach the same index and hash."""
 
 import contextlib
 import time
@@ -22,12 +22,16 @@ from requorum.survey.member.status import port_of
 
 QUIET_SECONDS = 0.2
 WRITER_SECONDS = 3.0
-"""So long a client that writes on is waited for."""
+"""Seconds to wait for clients to stop writing."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Settled:
-    """Every member's ``hash`` at ``revision``, with its history ``compacted`` so far; empty where they were not compared."""
+    """The state that all members agreed on before the shutdown.
+
+    ``hash`` is the KV hash at ``revision``, and ``compacted`` is the compaction revision. They are unset if the members
+    were not compared.
+    """
 
     hash: str = ""
     revision: int = 0
@@ -40,21 +44,33 @@ class Settled:
 def by_hand(plan: Plan, _: None) -> tuple[Line, ...]:
     rule = join(["ip", "rule", "add", *machine.rule(port_of(plan.speaker.config.endpoint))])
     return (
-        comment(f"against clients that are left, on each host until etcd has stopped: {rule}"),
-        line(*ctl(plan.started), "endpoint", "status", "-w", "table", note="until the applied index is one, and stays"),
+        comment(f"to block remaining clients, keep this rule on each host until etcd has stopped: {rule}"),
+        line(
+            *ctl(plan.started),
+            "endpoint",
+            "status",
+            "-w",
+            "table",
+            note="repeat until the applied index is the same on all members and stops changing",
+        ),
         line(*ctl(plan.started, slow=True), "endpoint", "hashkv"),
     )
 
 
 def do(context: Context, _: None) -> Settled:
-    """Raises RequorumError where members differ, unless the shutdown is forced. Where etcd is stopped in part already, what an
-    earlier try found stands."""
+    """Quiesce and compare the members. Raise RequorumError if they differ, unless the shutdown is forced.
+
+    If some members have already stopped, reuse the result of an earlier attempt.
+    """
     running = [member for member in context.members if power.runs(context, member)]
-    if len(running) < len(context.members) and (before := STEP.of(context.journal)):
-        return before
+    if len(running) < len(context.members) and (earlier_result := STEP.of(context.journal)):
+        return earlier_result
     if 2 * len(running) <= len(context.members):
         return add_warnings(
-            Settled(), Reason(code="members-not-compared", text="the members were not compared: no quorum ran")
+            Settled(),
+            Reason(
+                code="members-not-compared", text="the members were not compared: too few were running to form a quorum"
+            ),
         )
     try:
         seconds = (context.deadline - time.monotonic()) / 3
@@ -65,42 +81,52 @@ def do(context: Context, _: None) -> Settled:
                 parallel_map(lambda member: power.let_in(context.host(member), member), running)
             raise
         return add_warnings(
-            Settled(), Reason(code="members-not-compared", text=f"the members were not found to agree: {err}")
+            Settled(),
+            Reason(code="members-not-compared", text=f"could not confirm that the members have the same data: {err}"),
         )
 
 
 def _settle(context: Context, members: Sequence[Asked]) -> Settled:
-    shut_out = _shut_out(context, members)
+    blocked = _shut_out(context, members)
     parallel_map(lambda member: prove.wait_healthy(member, context.dead, prove.SETTLE_SECONDS), members)
-    answering = prove.without_closed_learners(members)
-    _renew_leases(answering)
-    quiet = power.until(context, lambda: _is_quiet(answering, context.plan), WRITER_SECONDS, bool)
+    responding = prove.without_closed_learners(members)
+    _renew_leases(responding)
+    quiet = power.until(context, lambda: _is_quiet(responding, context.plan), WRITER_SECONDS, bool)
     proof = prove.compare(members, as_newest=quiet)
     result = Settled(
         hash=proof.hash,
         revision=proof.revision,
         compacted=proof.compacted,
-        notes=(f"clients were still connected, and were shut out: {', '.join(shut_out)}",) if shut_out else (),
+        notes=(f"clients that were still connected were blocked: {', '.join(blocked)}",) if blocked else (),
     )
     if quiet:
         return result
-    text = "a client wrote until etcd stopped: next time, stop it first"
+    text = "a client kept writing until etcd stopped; stop that client before the next shutdown"
     return add_warnings(result, Reason(code="client-still-writing", text=text))
 
 
 def _shut_out(context: Context, members: Sequence[Asked]) -> list[str]:
-    """Clients that no inventory names (a CNI, another API server) would write between one member's end and the next's."""
+    """Block remote access to the members' client ports, and return the addresses that were still connected.
+
+    Clients outside the inventory, such as a CNI or another API server, could otherwise write while the members are
+    being stopped.
+    """
     ports = [
-        (one.host, port_of(one.config.endpoint))
-        for one in members
-        if context.plan.member(one.name).deployment.supervised
+        (member.host, port_of(member.config.endpoint))
+        for member in members
+        if context.plan.member(member.name).deployment.supervised
     ]
-    return sorted({address for some in parallel_map(lambda port: machine.shut_out(*port), ports) for address in some})
+    return sorted(
+        {address for addresses in parallel_map(lambda port: machine.shut_out(*port), ports) for address in addresses}
+    )
 
 
 def _renew_leases(members: Sequence[Asked]) -> None:
-    """The API servers' leases run out in the seconds after their end, and each adds an entry to the leader's log. A new leader
-    gives every lease its full time again (lessor.Promote)."""
+    """Renew all leases by transferring leadership, because a new leader resets every TTL (lessor.Promote).
+
+    Otherwise the API servers' leases would expire seconds after they stop, and each expiry would add an entry to the
+    leader's WAL.
+    """
     rows = parallel_map(prove.row_of, members)
     leader = next((member for member, row in zip(members, rows, strict=True) if row.leader), None)
     follower = next((row for row in rows if not row.leader and not row.learner), None)
@@ -120,7 +146,7 @@ def _is_quiet(members: Sequence[Asked], plan: Plan) -> bool:
 
 STEP = StepType(
     kind="settle",
-    does="shuts out the clients that are left, and waits until every member is at one index with one hash",
+    does="blocks the remaining clients and waits for all members to reach the same index and hash",
     by_hand=by_hand,
     do=do,
     result=Settled,

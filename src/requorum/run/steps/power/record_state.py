@@ -1,4 +1,4 @@
-"""Now that etcd has stopped: read every disk in full, and write down what it holds."""
+"""After etcd has stopped, read every disk in full and save its state in the shutdown record."""
 
 from pathlib import Path
 
@@ -22,16 +22,23 @@ from requorum.verdict.cluster.wal_checks import runs_now
 from requorum.verdict.decide import decide
 
 ELSEWHERE = Path("/var/lib/requorum")
-"""Where a host without a member keeps its copy."""
+"""The directory for the shutdown record on hosts that have no etcd member."""
 _UNRELATED_TO_DATA = ("rollout-in-progress", "nodes-not-in-inventory", "worker-unreachable")
 
 
 def by_hand(_: Plan, __: None) -> tuple[Line, ...]:
-    return (line("requorum", "survey", "--verify", note="all logs end at one entry, and the verdict is: start as is"),)
+    return (
+        line(
+            "requorum",
+            "survey",
+            "--verify",
+            note="all WALs must end at the same entry, and the verdict must be: start as is",
+        ),
+    )
 
 
 def do(context: Context, _: None) -> PowerOff:
-    """Raises RequorumError where an etcd runs again."""
+    """Write the shutdown record to the hosts and this machine. Raise RequorumError if any member has restarted."""
     plan = context.plan
     survey = resurvey.survey_again(plan, context.connections, context.programs)
     resurvey.gate_silent(survey)
@@ -40,21 +47,26 @@ def do(context: Context, _: None) -> PowerOff:
     parallel_map(
         lambda member: power.gate_restart(context.host(member), plan, member, context.deadline), context.members
     )
-    made = shutdown.in_place_of(plan.power.certificate, _certificate(context, survey), survey)
-    shutdown_record.write(LocalConnection(), context.journal.folder / shutdown_record.NAME, made)
+    record = shutdown.in_place_of(plan.power.certificate, _certificate(context, survey), survey)
+    shutdown_record.write(LocalConnection(), context.journal.folder / shutdown_record.NAME, record)
     parallel_map(
-        lambda member: shutdown_record.keep(context.host(member), member.place, member.config, made), context.members
+        lambda member: shutdown_record.keep(context.host(member), member.place, member.config, record), context.members
     )
-    others = {host.name for host in plan.hosts if host.pods or host.services} - {member.host for member in plan.members}
-    for name in others - context.journal.left_out.keys():
-        shutdown_record.write(context.connections[name], ELSEWHERE / f"{plan.cluster}-{shutdown_record.NAME}", made)
-    if made.snapshots and not made.doubts and all(map(_allows_pruning, reasons_of(plan))):
+    non_member_hosts = {host.name for host in plan.hosts if host.pods or host.services} - {
+        member.host for member in plan.members
+    }
+    for name in non_member_hosts - context.journal.left_out.keys():
+        shutdown_record.write(context.connections[name], ELSEWHERE / f"{plan.cluster}-{shutdown_record.NAME}", record)
+    if record.snapshots and not record.doubts and all(map(_allows_pruning, reasons_of(plan))):
         parallel_map(lambda member: back_up.prune(context, member), context.members)
-    return made
+    return record
 
 
 def _allows_pruning(warning: Reason) -> bool:
-    """Return whether a warning casts no doubt on the new snapshot. Some clusters get such a warning at every shutdown."""
+    """Return whether old snapshots may be pruned despite a warning, because it does not affect the new snapshot.
+
+    Some clusters get such a warning at every shutdown.
+    """
     return warning.code in _UNRELATED_TO_DATA or (warning.code, warning.subject) == ("upgrade-in-progress", "kubelet")
 
 
@@ -62,7 +74,7 @@ def _certificate(context: Context, survey: Survey) -> PowerOff:
     plan, journal = context.plan, context.journal
     disks = tuple(disk for member in survey.members if (disk := disk_of(member)))
     term, index = max(((disk.term, disk.index) for disk in disks), default=(0, 0))
-    settled, nodes = quiesce.STEP.of(journal) or quiesce.Settled(), cordon.STEP.of(journal) or power.Outcome()
+    quiesced, nodes = quiesce.STEP.of(journal) or quiesce.Settled(), cordon.STEP.of(journal) or power.Outcome()
     return PowerOff(
         cluster=plan.cluster,
         cluster_id=plan.cluster_id,
@@ -73,9 +85,9 @@ def _certificate(context: Context, survey: Survey) -> PowerOff:
         term=term,
         index=index,
         revision=max((disk.revision for disk in disks), default=0),
-        hash=settled.hash,
-        hash_revision=settled.revision,
-        compacted=settled.compacted,
+        hash=quiesced.hash,
+        hash_revision=quiesced.revision,
+        compacted=quiesced.compacted,
         disks=disks,
         cordoned=nodes.done,
         cordoned_before=nodes.left,
@@ -88,7 +100,7 @@ def _certificate(context: Context, survey: Survey) -> PowerOff:
 
 STEP = StepType(
     kind="certify",
-    does="reads every disk in full, and keeps the power-off certificate on every host and on this machine",
+    does="reads every disk in full and saves the shutdown record on every host and on this machine",
     by_hand=by_hand,
     do=do,
     result=PowerOff,

@@ -1,4 +1,4 @@
-"""Start a member as it is: a shutdown's fence is lifted, and nothing of its configuration changes."""
+"""Start a member after a shutdown, with its data and configuration unchanged."""
 
 from requorum.deployments import kinds, kubelet
 from requorum.evidence.model import is_power_run
@@ -11,15 +11,18 @@ from requorum.shellwords import Line
 
 
 def by_hand(plan: Plan, member: PlanMember) -> tuple[Line, ...]:
-    typed, by = kinds.by_hand(member.deployment), member.deployment.fenced_by
-    return (*(typed.lift(member.deployment, by, {}, {}, member.config) if by else ()), *start.by_hand(plan, member))
+    manual, fence = kinds.by_hand(member.deployment), member.deployment.fenced_by
+    return (
+        *(manual.lift(member.deployment, fence, {}, {}, member.config) if fence else ()),
+        *start.by_hand(plan, member),
+    )
 
 
 def do(context: Context, member: PlanMember) -> start.Started:
-    """Does not wait for quorum."""
-    kind, host = kinds.of(member.deployment), context.host(member)
-    if is_power_run(by := kind.fenced_by(host, member.deployment)):
-        kind.put_back(host, member.deployment, by)
+    """Lift the shutdown's fence and start the member, without waiting for quorum."""
+    driver, host = kinds.of(member.deployment), context.host(member)
+    if is_power_run(fence := driver.fenced_by(host, member.deployment)):
+        driver.put_back(host, member.deployment, fence)
     if member.pod_image:
         host.call(systemd.unfence, [kubelet.UNIT], [context.plan.run, *stop_services.taken_over(context.plan)])
     return start.do(context, member)
@@ -27,7 +30,7 @@ def do(context: Context, member: PlanMember) -> start.Started:
 
 STEP = StepType(
     kind="switch on",
-    does="lifts a shutdown's fence, and starts a member as it is",
+    does="lifts the shutdown's fence and starts a member as is",
     by_hand=by_hand,
     do=do,
     result=start.Started,

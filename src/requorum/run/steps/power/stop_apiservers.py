@@ -1,4 +1,4 @@
-"""Stop the API server on a host, until the next boot."""
+"""Stop the API server on a host until the next boot."""
 
 from requorum.procedures.model import Plan, PlanHost
 from requorum.procedures.shutdown import API_SERVERS
@@ -13,7 +13,7 @@ def by_hand(_: Plan, host: PlanHost) -> tuple[Line, ...]:
 
 
 def do(context: Context, host: PlanHost) -> power.Outcome:
-    """After this, Kubernetes writes nothing more."""
+    """Stop the host's API server. Once all are stopped, Kubernetes no longer writes to etcd."""
     return power.stop_programs(context.connections[host.name], host, API_SERVERS)
 
 

@@ -1,4 +1,4 @@
-"""Stop controller-manager and scheduler on a host, until the next boot."""
+"""Stop the controller manager and scheduler on a host until the next boot."""
 
 from requorum.procedures.model import Plan, PlanHost
 from requorum.procedures.shutdown import CONTROLLERS
@@ -13,13 +13,16 @@ def by_hand(_: Plan, host: PlanHost) -> tuple[Line, ...]:
 
 
 def do(context: Context, host: PlanHost) -> power.Outcome:
-    """They go first: they would take nodes that fall silent for lost, and move their pods."""
+    """Stop the host's controller manager and scheduler.
+
+    They are stopped first, because they would otherwise treat stopped nodes as failed and reschedule their pods.
+    """
     return power.stop_programs(context.connections[host.name], host, CONTROLLERS)
 
 
 STEP = StepType(
     kind="stop controllers",
-    does="stops controller-manager and scheduler on a host",
+    does="stops the controller manager and scheduler on a host",
     by_hand=by_hand,
     do=do,
     result=power.Outcome,

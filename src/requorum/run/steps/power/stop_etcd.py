@@ -1,7 +1,7 @@
-"""Stop the followers at once, then the leader: nobody is elected on the way, so all logs end at the same entry.
+"""Stop all followers in parallel, then the leader. This avoids an election, so all WALs end at the same entry.
 
-A leader that still takes a follower for connected tries for 15 s to hand over to it. So it is stopped once it has
-missed them all.
+A leader that still considers a follower connected spends 15 s trying to transfer leadership to it. The leader is
+therefore stopped only after it has noticed that all followers are gone.
 """
 
 from requorum.deployments import kinds
@@ -21,19 +21,19 @@ ALONE_SECONDS = 2.0
 
 def by_hand(plan: Plan, _: None) -> tuple[Line, ...]:
     def stop(member: PlanMember) -> tuple[Line, ...]:
-        where = f"on {member.host}"
+        host_note = f"on {member.host}"
         if plan.power.hold:
-            return (comment(where), *kinds.by_hand(member.deployment).fence(member.deployment, plan.run))
+            return (comment(host_note), *kinds.by_hand(member.deployment).fence(member.deployment, plan.run))
         if member.deployment.units and not member.pod_image:
-            return (line(*systemctl("stop", *member.deployment.units), note=where),)
-        return (line("fuser", "-k", "-TERM", f"{member.place.snap_dir}/db", note=where),)
+            return (line(*systemctl("stop", *member.deployment.units), note=host_note),)
+        return (line("fuser", "-k", "-TERM", f"{member.place.snap_dir}/db", note=host_note),)
 
     commands = (command for member in plan.started for command in stop(member))
-    return (comment("the followers; a second later the leader"), *commands)
+    return (comment("stop the followers first, then the leader one second later"), *commands)
 
 
 def do(context: Context, _: None) -> power.Outcome:
-    """Returns the members in the order in which they were stopped."""
+    """Stop all members. The result lists them in the order in which they were stopped."""
 
     def stop(member: PlanMember) -> None:
         power.stop_member(context.host(member), context.plan, member)
@@ -44,8 +44,8 @@ def do(context: Context, _: None) -> power.Outcome:
         return health.is_leader(context.host(member), member.config, lambda: context.asked_of(member).tools)
 
     def is_alone(member: PlanMember) -> bool:
-        measured = health.measure(context.host(member), member.config)
-        return not isinstance(measured, Unknown) and not measured.has_peers  # without metrics, wait the full time
+        metrics = health.measure(context.host(member), member.config)
+        return not isinstance(metrics, Unknown) and not metrics.has_peers  # without metrics, wait the full time
 
     roles = [*zip(context.members, parallel_map(is_leader, context.members), strict=True)]
     leaders = [member for member, role in roles if role is True]
@@ -66,7 +66,7 @@ def do(context: Context, _: None) -> power.Outcome:
 
 STEP = StepType(
     kind="stop etcd",
-    does="stops the followers, then the leader; behind a fence where the cluster is held",
+    does="stops the followers, then the leader, and fences them if --hold was given",
     by_hand=by_hand,
     do=do,
     result=power.Outcome,

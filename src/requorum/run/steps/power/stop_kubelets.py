@@ -1,4 +1,4 @@
-"""Stop kubelet on a host, until the next boot."""
+"""Stop kubelet on a host until the next boot."""
 
 from requorum.procedures.model import Plan, PlanHost
 from requorum.procedures.shutdown import KUBELETS
@@ -13,7 +13,7 @@ def by_hand(_: Plan, host: PlanHost) -> tuple[Line, ...]:
 
 
 def do(context: Context, host: PlanHost) -> power.Outcome:
-    """Its pods run on. Workers keep theirs, for the graceful shutdown of the node."""
+    """Stop the host's kubelet, leaving its pods running. Workers keep their kubelet for graceful node shutdown."""
     return power.stop_programs(context.connections[host.name], host, KUBELETS)
 
 

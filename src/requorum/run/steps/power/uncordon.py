@@ -1,4 +1,4 @@
-"""Wait for the nodes, then uncordon those that a shutdown has cordoned, and no others."""
+"""Wait for the nodes, then uncordon only those that a shutdown cordoned."""
 
 import time
 
@@ -19,7 +19,7 @@ from requorum.shellwords import Line, line, operands
 
 NAMES_PER_LINE = 50
 MAX_POD_LOOKUPS = 10
-"""The pods are named for this many missing nodes. Each lookup can make the API server scan all pods."""
+"""Maximum number of missing nodes whose pods are listed. Each lookup can make the API server scan all pods."""
 
 
 def by_hand(plan: Plan, _: None) -> tuple[Line, ...]:
@@ -32,31 +32,40 @@ def by_hand(plan: Plan, _: None) -> tuple[Line, ...]:
 
 
 def do(context: Context, _: None) -> Outcome:
-    """Leaves what somebody else has cordoned. Raises RequorumError where nodes that the certificate names stay cordoned."""
-    back = verify_startup.STEP.of(context.journal)
-    if back is None or back.proof is None:
+    """Uncordon the nodes that a shutdown cordoned, leaving other cordons in place.
+
+    Raise RequorumError if nodes listed in the shutdown record cannot be uncordoned.
+    """
+    startup_check = verify_startup.STEP.of(context.journal)
+    if startup_check is None or startup_check.proof is None:
         return Outcome()
     try:
         kubectl = power.kubectl(context)
         return _uncordon(context, kubectl) if kubectl else Outcome()
     except RequorumError as err:
         context.go_on()
-        why = "; ".join([err.message, *aftercare.look(context.asked_of(context.plan.speaker))])
+        reason = "; ".join([err.message, *aftercare.look(context.asked_of(context.plan.speaker))])
         if context.plan.power.cordoned:
-            raise RequorumError(f"etcd is back, and nodes stay cordoned: {why}", hint=err.hint) from err
-        return add_warnings(Outcome(), Reason(code="nodes-not-checked", text=f"the nodes were not looked at: {why}"))
+            raise RequorumError(
+                f"etcd is running again, but nodes are still cordoned: {reason}", hint=err.hint
+            ) from err
+        return add_warnings(Outcome(), Reason(code="nodes-not-checked", text=f"the nodes were not checked: {reason}"))
 
 
 def _uncordon(context: Context, kubectl: Kubectl) -> Outcome:
-    """Uncordon missing nodes too: a taint keeps pods off them, and their network may need a pod that waits for a node."""
-    every, missing = _wait_for_nodes(context, kubectl)
+    """Wait for the nodes, then uncordon them, including those that have not come back.
+
+    A taint keeps ordinary pods off a missing node, and its networking may depend on a pod that cannot be scheduled
+    until then.
+    """
+    all_nodes, missing = _wait_for_nodes(context, kubectl)
     recorded = set(context.plan.power.cordoned)
-    ours = [node for node in every if node.cordoned_by_us(recorded)]
-    power.until(context, lambda: cordons.change(kubectl, ours, cordon=False, go_on=context.go_on), SECONDS)
+    to_uncordon = [node for node in all_nodes if node.cordoned_by_us(recorded)]
+    power.until(context, lambda: cordons.change(kubectl, to_uncordon, cordon=False, go_on=context.go_on), SECONDS)
     result = Outcome(
-        done=tuple(node.name for node in ours),
-        left=tuple(node.name for node in every if node.spec.unschedulable and not node.cordoned_by_us(recorded)),
-        notes=(f"{len(every) - len(missing)} of {len(every)} nodes are Ready",),
+        done=tuple(node.name for node in to_uncordon),
+        left=tuple(node.name for node in all_nodes if node.spec.unschedulable and not node.cordoned_by_us(recorded)),
+        notes=(f"{len(all_nodes) - len(missing)} of {len(all_nodes)} nodes are Ready",),
     )
     pods = {name: _describe_pods(kubectl, name) for name in missing[:MAX_POD_LOOKUPS]}
     return with_warnings(result, (_not_back(name, pods.get(name, "")) for name in missing))
@@ -72,18 +81,18 @@ def _wait_for_nodes(context: Context, kubectl: Kubectl) -> tuple[tuple[Object, .
     deadline = time.monotonic() + context.plan.power.ready_seconds
     names = [node.name for node in power.until(context, lambda: nodes.listed(kubectl), SECONDS)]
 
-    def silent() -> set[str]:
-        now = nodes.heartbeats(kubectl)
-        return {name for name in names if now.get(name) == before.get(name)}
+    def without_heartbeat() -> set[str]:
+        heartbeats = nodes.heartbeats(kubectl)
+        return {name for name in names if heartbeats.get(name) == before.get(name)}
 
-    stale = power.until(context, silent, max(deadline - time.monotonic(), 0), lambda found: not found)
-    every = power.until(
+    stale = power.until(context, without_heartbeat, max(deadline - time.monotonic(), 0), lambda pending: not pending)
+    all_nodes = power.until(
         context,
         lambda: nodes.listed(kubectl),
         max(deadline - time.monotonic(), 0),
-        lambda found: all(node.ready for node in found),
+        lambda current_nodes: all(node.ready for node in current_nodes),
     )
-    return every, [node.name for node in every if not node.ready or node.name in stale]
+    return all_nodes, [node.name for node in all_nodes if not node.ready or node.name in stale]
 
 
 def _describe_pods(kubectl: Kubectl, name: str) -> str:
@@ -91,7 +100,7 @@ def _describe_pods(kubectl: Kubectl, name: str) -> str:
         pods = nodes.pods_on(kubectl, name)
     except RequorumError as err:
         return f", and its pods could not be listed ({err.message})"
-    return f", nor are its pods ({some(pods)})" if pods else ""
+    return f", so its pods are also unavailable ({some(pods)})" if pods else ""
 
 
 def _not_back(name: str, pods: str) -> Reason:
@@ -99,15 +108,15 @@ def _not_back(name: str, pods: str) -> Reason:
     return Reason(
         code="node-not-ready",
         subject=name,
-        text=f"node {name} is not back{pods}: switch it on; if it is gone for good: {delete}",
+        text=f"node {name} has not come back{pods}; power it on, or run `{delete}` if it is permanently gone",
     )
 
 
 STEP = StepType(
     kind="uncordon",
-    does="waits for the nodes, and uncordons those that a shutdown has cordoned",
+    does="waits for the nodes and uncordons those that a shutdown cordoned",
     by_hand=by_hand,
     do=do,
     result=Outcome,
-    waits="until every kubelet has reported",
+    waits="waiting for every kubelet to report",
 )

@@ -1,4 +1,4 @@
-"""After a startup: the members serve one revision with one hash, and hold what the power-off certificate says they held."""
+"""After a startup, verify that the members agree on revision and hash, and match the shutdown record."""
 
 from dataclasses import dataclass
 
@@ -17,7 +17,11 @@ from requorum.survey.member.endpoint import Denied
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Back:
-    """``proof`` is None where the members want a password. ``as_certified``: they answer with the certificate's hash."""
+    """The result of verifying a cluster after a startup.
+
+    - ``proof``: the verification result, or None if etcd denied access.
+    - ``as_certified``: whether the members' hash was confirmed to match the shutdown record.
+    """
 
     proof: Proof | None = None
     as_certified: bool = False
@@ -30,8 +34,8 @@ def by_hand(plan: Plan, _: None) -> tuple[Line, ...]:
 
 
 def do(context: Context, _: None) -> Back:
-    """Raises RequorumError with the first thing that is not as it was."""
-    members, certificate = context.asked(), context.plan.power.certificate
+    """Verify the started cluster, and raise RequorumError for the first check that fails."""
+    members, record = context.asked(), context.plan.power.certificate
     try:
         proof = prove.prove(members, context.least_revision, context.dead, quiet=False)
     except Denied as err:
@@ -40,34 +44,39 @@ def do(context: Context, _: None) -> Back:
         return add_warnings(Back(), Reason(code="members-not-compared", text=text))
     voters = {row.member for row in proof.rows if not row.learner}
     voter = next(member for member in members if member.name in voters)
-    same = certificate is not None and _as_certified(voter, proof, certificate)
+    matches = record is not None and _as_certified(voter, proof, record)
     alarm = [Reason(code="alarm-active", text=proof.refuses_writes)] if proof.refuses_writes else []
-    return with_warnings(Back(proof=proof, as_certified=same), (*reasons_of(proof), *alarm))
+    return with_warnings(Back(proof=proof, as_certified=matches), (*reasons_of(proof), *alarm))
 
 
-def _as_certified(member: Asked, proof: Proof, certificate: PowerOff) -> bool:
-    """False where that cannot be asked any more: a compaction changes every hash."""
-    if not certificate.hash or proof.compacted != certificate.compacted:
+def _as_certified(member: Asked, proof: Proof, record: PowerOff) -> bool:
+    """Return True if the cluster's hash matches the shutdown record, and raise RequorumError if it differs.
+
+    Return False if they cannot be compared, for example because a compaction has changed every hash.
+    """
+    if not record.hash or proof.compacted != record.compacted:
         return False
-    now = proof.hash
-    if proof.revision != certificate.hash_revision:
-        if certificate.hash_revision <= proof.compacted:
+    current_hash = proof.hash
+    if proof.revision != record.hash_revision:
+        if record.hash_revision <= proof.compacted:
             return False
-        digest, compacted = prove.hash_at(member, certificate.hash_revision, max(row.db_size for row in proof.rows))
-        if compacted != certificate.compacted:
+        digest, compacted = prove.hash_at(member, record.hash_revision, max(row.db_size for row in proof.rows))
+        if compacted != record.compacted:
             return False
-        now = f"{digest:x}"
-    if now != certificate.hash:
+        current_hash = f"{digest:x}"
+    if current_hash != record.hash:
         raise RequorumError(
-            f"up to revision {certificate.hash_revision} the cluster has hash {now}, and had {certificate.hash} at its shutdown",
-            hint="keep every disk; if it was restored or upgraded on purpose: requorum startup --force",
+            f"the cluster's hash at revision {record.hash_revision} is {current_hash}, but it was "
+            f"{record.hash} at shutdown",
+            hint="keep every disk; if the cluster was deliberately restored or upgraded, run "
+            "`requorum startup --force`",
         )
     return True
 
 
 STEP = StepType(
     kind="prove return",
-    does="proves that the members serve one revision with one hash, and hold what they held at the shutdown",
+    does="verifies that the members agree on revision and hash, and have the same data as at shutdown",
     by_hand=by_hand,
     do=do,
     result=Back,

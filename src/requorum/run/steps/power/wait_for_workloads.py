@@ -1,4 +1,4 @@
-"""Say what does not come back, and what may be in its way."""
+"""Report the workloads that do not become ready after a startup, and the possible causes."""
 
 from requorum.errors import RequorumError
 from requorum.kubernetes import nodes
@@ -19,37 +19,41 @@ def by_hand(_: Plan, __: None) -> tuple[Line, ...]:
 
 
 def do(context: Context, _: None) -> Outcome:
-    """Only where the nodes were counted."""
-    if not (counted := uncordon.STEP.of(context.journal)) or not counted.notes:
+    """Wait for the workloads to become ready. Do nothing if the uncordon step could not check the nodes."""
+    if not (uncordoned := uncordon.STEP.of(context.journal)) or not uncordoned.notes:
         return Outcome()
     try:
         if (kubectl := power.kubectl(context)) is None:
             return Outcome()
-        short = power.until(
+        not_ready = power.until(
             context,
-            lambda: [f"{one.title} lacks {one.missing}" for one in nodes.workloads(kubectl) if one.missing],
+            lambda: [
+                f"{workload.title} ({workload.missing} not ready)"
+                for workload in nodes.workloads(kubectl)
+                if workload.missing
+            ],
             context.plan.power.ready_seconds,
             lambda names: not names,
         )
     except RequorumError as err:
         context.go_on()
         return add_warnings(
-            Outcome(), Reason(code="workloads-not-checked", text=f"the workloads were not looked at: {err.message}")
+            Outcome(), Reason(code="workloads-not-checked", text=f"the workloads were not checked: {err.message}")
         )
     result = Outcome(
         notes=aftercare.look(context.asked_of(context.plan.speaker)),
     )
-    if not short:
+    if not not_ready:
         return result
-    text = f"not all pods are ready: {some(short)}; kubectl get events -A says why"
+    text = f"not all pods are ready: {some(not_ready)}; run `kubectl get events -A` to find out why"
     return add_warnings(result, Reason(code="pods-not-ready", text=text))
 
 
 STEP = StepType(
     kind="wait for workloads",
-    does="waits until Deployments, StatefulSets and DaemonSets have their pods, and names those that do not",
+    does="waits for the pods of Deployments, StatefulSets and DaemonSets, and reports the workloads that are not ready",
     by_hand=by_hand,
     do=do,
     result=Outcome,
-    waits="until their pods are ready",
+    waits="waiting for pods to become ready",
 )

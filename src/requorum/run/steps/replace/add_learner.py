@@ -1,4 +1,4 @@
-"""Add the new member as a learner: it does not vote yet."""
+"""Add the new member as a non-voting learner."""
 
 from dataclasses import dataclass
 
@@ -13,35 +13,39 @@ from requorum.shellwords import Line, line, operands
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Added:
-    """Its id, in hexadecimal."""
+    """The member ID of the new learner, in hexadecimal."""
 
     id: str
 
 
 def by_hand(plan: Plan, _: None) -> tuple[Line, ...]:
-    new = plan.replaced
-    flags = ("--learner", f"--peer-urls={','.join(new.config.peer_urls)}")
-    return (line(*ctl((plan.speaker,)), "member", "add", *flags, *operands(new.name)),)
+    new_member = plan.replaced
+    flags = ("--learner", f"--peer-urls={','.join(new_member.config.peer_urls)}")
+    return (line(*ctl((plan.speaker,)), "member", "add", *flags, *operands(new_member.name)),)
 
 
 def do(context: Context, _: None) -> Added:
-    """Add the new member as a learner; one that an earlier try added stays."""
-    new = context.plan.replaced
+    """Add the new member as a learner, unless an earlier attempt already added it."""
+    new_member = context.plan.replaced
     peer = member_api.new_member(context)
     if peer is None:
-        urls = ",".join(new.config.peer_urls)
-        member_api.change(context, "member", "add", "--learner", f"--peer-urls={urls}", *operands(new.config.name))
+        urls = ",".join(new_member.config.peer_urls)
+        member_api.change(
+            context, "member", "add", "--learner", f"--peer-urls={urls}", *operands(new_member.config.name)
+        )
         peer = member_api.new_member(context)
     if peer is None:
-        raise RequorumError(f"{new.name} was added, but no member lists it")
+        raise RequorumError(f"{new_member.name} was added, but does not appear in the member list")
     return Added(id=f"{peer.id:x}")
 
 
 def undo(context: Context, _: None) -> None:
-    """Remove the member that was added, also where its promotion took effect after all: the others were a healthy cluster
-    without it. A member that a later recovery or replacement put at the same URL stays."""
-    listed = member_api.ctl(context, member_api.keeping(context), "member", "list")
-    if int(listed["header"]["cluster_id"]) != context.plan.cluster_id:
+    """Remove the added member, even if its promotion took effect late. The cluster was healthy without it.
+
+    A member that a later recovery or replacement added at the same URL is not removed.
+    """
+    response = member_api.ctl(context, member_api.keeping(context), "member", "list")
+    if int(response["header"]["cluster_id"]) != context.plan.cluster_id:
         return
     peer, added = member_api.new_member(context), STEP.of(context.journal)
     if peer is not None and (added is None or added.id == f"{peer.id:x}"):
@@ -50,7 +54,7 @@ def undo(context: Context, _: None) -> None:
 
 STEP = StepType(
     kind="add learner",
-    does="adds the new member as a learner: it does not vote yet",
+    does="adds the new member as a non-voting learner",
     by_hand=by_hand,
     do=do,
     result=Added,

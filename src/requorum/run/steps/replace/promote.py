@@ -1,4 +1,4 @@
-"""Let the new member vote once it has caught up."""
+"""Promote the learner to a voter once it has caught up."""
 
 import time
 from dataclasses import dataclass
@@ -19,34 +19,34 @@ CATCH_UP_SECONDS = 3600.0
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Promoted:
-    """Its id, in hexadecimal, and how long it took."""
+    """The ID of the promoted member, in hexadecimal, and the time that it took to catch up."""
 
     id: str
     seconds: float = 0.0
 
 
 def by_hand(plan: Plan, _: None) -> tuple[Line, ...]:
-    note = "the id of the new member; again until it has caught up"
+    note = "replace ID with the ID of the new member; retry until it has caught up"
     return (line(*ctl((plan.speaker,)), "member", "promote", "ID", note=note),)
 
 
 def do(context: Context, _: None) -> Promoted:
-    """Let it vote once it has caught up with the leader; etcd refuses before. Raises QuorumLost when there is none any more."""
-    new = context.plan.replaced
+    """Promote the learner, retrying until it has caught up with the leader. Raise QuorumLost if quorum is lost."""
+    learner = context.plan.replaced
     deadline = time.monotonic() + CATCH_UP_SECONDS
     grace = time.monotonic() + 5
-    began = time.monotonic()
+    started_at = time.monotonic()
     while True:
         context.go_on()
         try:
             peer = member_api.new_member(context)
             if peer is None or not peer.learner:
                 break
-            if new.role == "left out":
+            if learner.role == "left out":
                 raise StoppedMidway(
-                    f"{new.name} was left out, and does not vote yet",
-                    changed="the others serve; the old data is kept",
-                    hint=f"requorum rollback {context.plan.run} takes it out of the cluster again",
+                    f"{learner.name} was excluded from the run and is not a voter yet",
+                    changed="the other members are serving; the old data is kept",
+                    hint=f"run `requorum rollback {context.plan.run}` to remove the new member from the cluster",
                 )
             member_api.change(context, "member", "promote", f"{peer.id:x}")
             continue
@@ -54,34 +54,40 @@ def do(context: Context, _: None) -> Promoted:
             raise
         except RequorumError as err:
             reason = err.message
-        if time.monotonic() > grace and (why := context.dead(new.config)):
-            raise RequorumError(f"{new.name} does not run: {why}", hint="look at its log, then resume")
+        if time.monotonic() > grace and (down_reason := context.dead(learner.config)):
+            raise RequorumError(
+                f"{learner.name} is not running: {down_reason}",
+                hint="check the member's server log, then resume the run",
+            )
         if time.monotonic() > deadline:
-            raise RequorumError(f"{new.name} has not caught up after {CATCH_UP_SECONDS:.0f} s: {reason}")
+            raise RequorumError(f"{learner.name} has not caught up after {CATCH_UP_SECONDS:.0f} s: {reason}")
         _tell(context)
         time.sleep(0.2)
     if peer is None:
-        raise RequorumError(f"{new.name} is no member any more: somebody removed it", hint="resume adds it again")
-    return Promoted(id=f"{peer.id:x}", seconds=round(time.monotonic() - began, 1))
+        raise RequorumError(
+            f"{learner.name} is no longer a member: it was removed outside this run",
+            hint="resume the run to add the member again",
+        )
+    return Promoted(id=f"{peer.id:x}", seconds=round(time.monotonic() - started_at, 1))
 
 
 def _tell(context: Context) -> None:
-    """Show how far it has come."""
-    new = context.plan.replaced
+    """Report the learner's applied index relative to that of an existing member."""
+    learner = context.plan.replaced
     applied = []
-    for member in (new, context.plan.speaker):
+    for member in (learner, context.plan.speaker):
         status = member_status.ask(context.host(member), member.config, context.tools(member))
         if not isinstance(status, LiveEvidence):
             return
         applied.append(status.applied_index)
-    context.caught_up(new.name, *applied)
+    context.caught_up(learner.name, *applied)
 
 
 STEP = StepType(
     kind="promote",
-    does="lets the new member vote once it has caught up with the leader",
+    does="promotes the learner to a voter once it has caught up with the leader",
     by_hand=by_hand,
     do=do,
     result=Promoted,
-    waits=f"until it has caught up, {CATCH_UP_SECONDS / 60:.0f} min at most",
+    waits=f"waiting up to {CATCH_UP_SECONDS / 60:.0f} min for the learner to catch up",
 )

@@ -1,7 +1,7 @@
-"""After the others are proven and serve: give the cluster a member back whose disk is damaged.
+"""Re-add a member that has damaged data, once the other members are verified and serving.
 
-It is what ``requorum member replace`` does, within the run: a rollback takes it back with everything else. The recovery does
-not hang on it: where a disk or a host is broken for good, the member stays as it is, and the report says so.
+This does the same as ``requorum member replace``, but within the recovery, so a rollback undoes it too. A failure does
+not fail the recovery: if the disk or host is permanently broken, the member is left as it is and reported.
 """
 
 from collections.abc import Sequence
@@ -22,8 +22,12 @@ from requorum.shellwords import Line
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class JoinedAnew:
-    """``proof`` compares it with all the others; ``failed`` says why it did not join, ``not_ready`` which API servers beside it
-    do not serve."""
+    """The result of re-adding a member.
+
+    - ``failed``: why the member did not rejoin, or empty on success.
+    - ``proof``: the result of comparing the serving members afterward.
+    - ``not_ready``: a message for each API server on the member's host that is not ready.
+    """
 
     failed: str = ""
     proof: Proof | None = None
@@ -31,40 +35,40 @@ class JoinedAnew:
 
 
 def by_hand(plan: Plan, member: PlanMember) -> tuple[Line, ...]:
-    own = _replacement(plan, member)
-    new = own.replaced
+    replacement = _replacement(plan, member)
+    new_member = replacement.replaced
     return (
-        *remove_member.by_hand(own, None),
-        *set_aside.by_hand(own, new),
-        *add_learner.by_hand(own, None),
-        *configure.by_hand(own, new),
-        *start.by_hand(own, new),
-        *promote.by_hand(own, None),
+        *remove_member.by_hand(replacement, None),
+        *set_aside.by_hand(replacement, new_member),
+        *add_learner.by_hand(replacement, None),
+        *configure.by_hand(replacement, new_member),
+        *start.by_hand(replacement, new_member),
+        *promote.by_hand(replacement, None),
     )
 
 
 def do(context: Context, member: PlanMember) -> JoinedAnew:
-    """Remove it, set its data aside, add it as a learner, start it empty, let it vote once it has caught up."""
-    own, failed, proof = _of(context, member), "", None
+    """Remove the member, set its data aside, start it as an empty learner, and promote it once it has caught up."""
+    replacement, failed, proof = _of(context, member), "", None
     try:
-        _join(own)
+        _join(replacement)
     except (RequorumError, OSError) as err:
         failed = str(err)
-    serving = [other for other in own.plan.started if not failed or other.name != member.name]
+    serving = [other for other in replacement.plan.started if not failed or other.name != member.name]
     try:
         order = [other.name for other in context.plan.members]
         proof = _proven(
-            own, sorted([*serving, *_joined_before(context, member)], key=lambda one: order.index(one.name))
+            replacement, sorted([*serving, *_joined_before(context, member)], key=lambda other: order.index(other.name))
         )
     except RequorumError as err:
         failed = failed or str(err)
     hosts = [host for host in context.plan.hosts if host.name == member.host and not failed]
-    not_ready = [why for host in hosts for why in start_services.why_not_ready(context.host(member), host)]
+    not_ready = [reason for host in hosts for reason in start_services.why_not_ready(context.host(member), host)]
     return JoinedAnew(failed=failed, proof=proof, not_ready=tuple(not_ready))
 
 
 def _joined_before(context: Context, member: PlanMember) -> list[PlanMember]:
-    """The other members that have joined anew in this run: they serve by now."""
+    """Return the other members that have already rejoined in this run."""
     return [
         other
         for other in context.plan.members
@@ -74,68 +78,79 @@ def _joined_before(context: Context, member: PlanMember) -> list[PlanMember]:
 
 
 def _join(context: Context) -> None:
-    new = context.plan.replaced
-    if new.bring_tools:
-        copy_binaries.do(context, new)
+    new_member = context.plan.replaced
+    if new_member.bring_tools:
+        copy_binaries.do(context, new_member)
     if member_api.new_member(context) is None:
-        preflight.do(context, new)
+        preflight.do(context, new_member)
         remove_member.do(context, None)
-        set_aside.do(context, new)
+        set_aside.do(context, new_member)
         add_learner.do(context, None)
-    configure.do(_listed(context), new)
-    start.do(context, new)
+    configure.do(_listed(context), new_member)
+    start.do(context, new_member)
     promote.do(context, None)
 
 
 def _proven(context: Context, members: Sequence[PlanMember]) -> Proof:
-    """Compare them. A new member may replay a history that was larger than its quota, and raise the alarm again (measured)."""
-    asked = [context.asked_of(member) for member in members]
-    proof = prove.prove(asked, 0, context.dead, quiet=False)
-    if made := nospace.make(context, asked, proof):
-        proof = prove.compare(asked)
-        proof = add_warnings(proof, *made)
+    """Verify the members, and clear any NOSPACE alarm.
+
+    A new member can raise the alarm again by replaying a history that exceeds its quota, as observed in testing.
+    """
+    clients = [context.asked_of(member) for member in members]
+    proof = prove.prove(clients, 0, context.dead, quiet=False)
+    if quota_warnings := nospace.make(context, clients, proof):
+        proof = prove.compare(clients)
+        proof = add_warnings(proof, *quota_warnings)
     return proof
 
 
 def undo(context: Context, member: PlanMember) -> None:
-    """Stop it, set aside what it has written, and put its old data back. The others' copies know nothing of its new id."""
-    own = _of(context, member)
-    configure.undo(own, own.plan.replaced)
-    set_aside.undo(own, own.plan.replaced)
+    """Stop the member, set its new data aside, and restore its old data.
+
+    The membership change needs no undo, because the other members roll back to copies that predate it.
+    """
+    replacement = _of(context, member)
+    configure.undo(replacement, replacement.plan.replaced)
+    set_aside.undo(replacement, replacement.plan.replaced)
 
 
 def _of(context: Context, member: PlanMember) -> Context:
-    """The run as the replacement of this member: of the same journal, which it does not write to."""
+    """Return a context in which the run looks like a replacement of ``member``. Its journal must only be read."""
     return replace(context, journal=replace(context.journal, plan=_replacement(context.plan, member)))
 
 
 def _replacement(plan: Plan, member: PlanMember) -> Plan:
-    """The members that serve run on, this one is replaced; the others that are damaged are not asked."""
+    """Return a plan that replaces ``member``, keeps the serving members, and omits any other damaged members."""
     members = [replace(other, role="keep") for other in plan.started]
-    joins = ",".join(
+    initial_cluster = ",".join(
         f"{other.config.name}={url}" for other in (*plan.started, member) for url in other.config.peer_urls
     )
-    new = replace(member, role="replace")
-    return replace(plan, kind="replace member", members=(*members, new), replaces=member.rejoins, joins=joins)
+    new_member = replace(member, role="replace")
+    return replace(
+        plan, kind="replace member", members=(*members, new_member), replaces=member.rejoins, joins=initial_cluster
+    )
 
 
 def _listed(context: Context) -> Context:
-    """The same with the members that the cluster lists now: etcd joins only with all of them in its initial cluster."""
-    new = context.plan.replaced.config
-    others = [peer for peer in member_api.listed(context) if not set(peer.peer_urls) & set(new.peer_urls)]
-    joins = [f"{peer.name or f'{peer.id:x}'}={url}" for peer in others for url in peer.peer_urls]
-    joins += [f"{new.name}={url}" for url in new.peer_urls]
-    return replace(context, journal=replace(context.journal, plan=replace(context.plan, joins=",".join(joins))))
+    """Return the context with an initial cluster that matches the current member list, which etcd requires to join."""
+    config = context.plan.replaced.config
+    others = [peer for peer in member_api.listed(context) if not set(peer.peer_urls) & set(config.peer_urls)]
+    initial_cluster = [f"{peer.name or f'{peer.id:x}'}={url}" for peer in others for url in peer.peer_urls]
+    initial_cluster += [f"{config.name}={url}" for url in config.peer_urls]
+    return replace(
+        context, journal=replace(context.journal, plan=replace(context.plan, joins=",".join(initial_cluster)))
+    )
 
 
 STEP = StepType(
     kind="join anew",
-    does="gives the cluster a member back whose disk is damaged: removed, its data set aside, joined anew from the others",
+    does="removes a member that has damaged data, sets the data aside, and adds the member again to sync from "
+    "the others",
     by_hand=by_hand,
     do=do,
     result=JoinedAnew,
     undo=undo,
-    undoing="put the damaged member's old data back",
+    undoing="restore the damaged member's old data",
     moves_data=True,
     in_turn=True,
 )

@@ -12,7 +12,7 @@ from requorum.shellwords import Line, line
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Removed:
-    """The id, in hexadecimal."""
+    """The ID of the removed member, in hexadecimal."""
 
     removed: str
 
@@ -22,18 +22,18 @@ def by_hand(plan: Plan, _: None) -> tuple[Line, ...]:
 
 
 def do(context: Context, _: None) -> Removed:
-    """Remove the broken member by its id."""
-    wanted = context.plan.replaces
-    listed = member_api.listed(context)
-    live_guard.refuse_answering(context.plan, listed, [context.host(member) for member in member_api.keeping(context)])
-    if any(peer.id == wanted for peer in listed):
-        member_api.change(context, "member", "remove", f"{wanted:x}")
-    return Removed(removed=f"{wanted:x}")
+    """Remove the broken member by ID, if it is still in the member list."""
+    member_id = context.plan.replaces
+    peers = member_api.listed(context)
+    live_guard.refuse_answering(context.plan, peers, [context.host(member) for member in member_api.keeping(context)])
+    if any(peer.id == member_id for peer in peers):
+        member_api.change(context, "member", "remove", f"{member_id:x}")
+    return Removed(removed=f"{member_id:x}")
 
 
 STEP = StepType(
     kind="remove member",
-    does="removes the broken member from the cluster, by its id",
+    does="removes the broken member from the cluster by ID",
     by_hand=by_hand,
     do=do,
     result=Removed,

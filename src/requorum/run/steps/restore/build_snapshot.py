@@ -1,4 +1,4 @@
-"""Build the snapshot that every member is restored from, on the workbench, where the best source lies."""
+"""Build the snapshot that every member is restored from, using a temporary etcd on the host with the best source."""
 
 import os
 from collections.abc import Iterator
@@ -27,12 +27,12 @@ from requorum.workbench.build import Built, Part, Recipe
 from requorum.workbench.recipes import recipe_of
 
 PIECES = "pieces"
-"""Where other members' entries lie on the workbench's host, until the source is built."""
+"""The subdirectory of the build host's work directory that temporarily holds other members' WAL entries."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class BuiltSource:
-    """The db that came out (:class:`requorum.workbench.build.Built`)."""
+    """The path, revision and size in bytes of the built snapshot."""
 
     path: str = ""
     revision: int = 0
@@ -48,13 +48,16 @@ def by_hand(plan: Plan, member: PlanMember) -> tuple[Line, ...]:
     if not source.saved_snapshot:
         restore.append("--skip-hash-check")
     notes = [
-        f"entries {piece.first} to {piece.last} of {piece.member}'s log are appended to the bench's log"
-        for piece in source.pieces
+        (
+            f"append entries {wal_slice.first} to {wal_slice.last} from the WAL of {wal_slice.member} to the WAL of the "
+            "temporary etcd"
+        )
+        for wal_slice in source.pieces
     ]
     if source.to_index > source.from_index and not source.pieces:
         notes.append(
-            f"entries {source.from_index + 1} to {source.to_index} of {source.wal_dir} are appended to the bench's log "
-            "(requorum rebuild DIR -o FILE does the same by hand)"
+            f"append entries {source.from_index + 1} to {source.to_index} from {source.wal_dir} to the WAL of "
+            "the temporary etcd (to do this manually, use: requorum rebuild DIR -o FILE)"
         )
     return (
         *([comment(mirrors.built_by(plan))] if mirrors.builds_here(plan) else []),
@@ -66,42 +69,46 @@ def by_hand(plan: Plan, member: PlanMember) -> tuple[Line, ...]:
 
 
 def do(context: Context, member: PlanMember) -> BuiltSource:
-    """Replay, open, save, compare with the prediction. It is read in full, and held against every db that counts, while it is
-    restored; the other hosts, which have nothing to do until then, read their dbs for that meanwhile."""
+    """Replay the source in a temporary etcd, save a snapshot, and check it against the predicted result.
+
+    The staging step later reads the snapshot in full and compares it with the members' dbs. The other hosts are idle
+    during the build, so they read their dbs for that comparison now.
+    """
     source, host = context.source, context.host(member)
     work = context.work(member)
     if source.member:
         still_fenced(context, context.plan.member(source.member))
     connection = context.connections[source.host] if source.host else LocalConnection()
-    elsewhere = connection.name != host.name and not (connection.local and host.local)
+    on_other_host = connection.name != host.name and not (connection.local and host.local)
     size = connection.call(files.size_of, source.db) if source.db else 0
-    need = least_room(size, builds=True) + elsewhere * size
+    needed = least_room(size, builds=True) + on_other_host * size
     free = host.call(files.free_bytes, work)
-    if free < need:
+    if free < needed:
         raise RequorumError(
-            f"{member.name}: no room for the workbench: {need} bytes needed, {free} free in {work}",
-            hint="make room there, then resume",
+            f"{member.name}: not enough disk space for the temporary etcd: {needed} bytes needed, {free} free in "
+            f"{work}",
+            hint="free up space on that disk, then resume the run",
         )
-    recipe, brought = recipe_of(source), work / "brought.db"
-    if elsewhere and source.db:
+    recipe, copied_db = recipe_of(source), work / "brought.db"
+    if on_other_host and source.db:
         digest = connection.call(files.sha256_of, Path(source.db))
-        transfer.copy(connection, source.db, [(host, str(brought))], digest, context.moved)
-        recipe = replace(recipe, db=str(brought))
+        transfer.copy(connection, source.db, [(host, str(copied_db))], digest, context.moved)
+        recipe = replace(recipe, db=str(copied_db))
     with ThreadPoolExecutor(max_workers=1) as pool:
         reading = pool.submit(
             audit.read_ahead, [db for db in witnesses(context) if db.host is not host], source.revision
         )
         try:
-            made = _build(context, member, recipe)
+            snapshot = _build(context, member, recipe)
         finally:
-            host.call(files.remove_made, brought)
+            host.call(files.remove_made, copied_db)
             host.call(files.remove_made, work / PIECES)
     context.read_ahead[:] = filter(None, [reading.result()])
-    return BuiltSource(path=made.path, revision=made.revision, size=made.size)
+    return BuiltSource(path=snapshot.path, revision=snapshot.revision, size=snapshot.size)
 
 
 def _build(context: Context, member: PlanMember, recipe: Recipe) -> Built:
-    """Let the host build the source, or drive its etcd from this machine if it has no Python."""
+    """Build the source on the member's host. If the host has no Python, control its temporary etcd from this machine."""
     work, binaries = context.work(member), context.tools(member)
     if mirror := mirrors.of(context, member.host):
         return remote.build(mirror, recipe, _entries(context), work / "source.db", work / "bench", binaries)
@@ -111,9 +118,9 @@ def _build(context: Context, member: PlanMember, recipe: Recipe) -> Built:
 
 
 def witnesses(context: Context) -> list[audit.Db]:
-    """The dbs that count: what is built must hold what they hold."""
-    decided, plan = context.journal.decision, context.plan
-    names = decided.witnesses if decided is not None else ()
+    """Return the members' dbs whose records the built snapshot must contain."""
+    decision, plan = context.journal.decision, context.plan
+    names = decision.witnesses if decision is not None else ()
 
     def db_of(member: PlanMember) -> audit.Db:
         path = datadir.layout_of(member.place.data_dir, member.place.wal_dir).db
@@ -123,59 +130,66 @@ def witnesses(context: Context) -> list[audit.Db]:
 
 
 def built(context: Context) -> BuiltSource:
-    """What the workbench built in this run; raises RequorumError where the journal does not say."""
+    """Return the snapshot that this run built. Raise RequorumError if the journal has no record of it."""
     source = STEP.of(context.journal, context.plan.source_on)
     if source is None:
-        raise RequorumError("the journal does not say what the workbench built")
+        raise RequorumError("the journal has no record of the built snapshot")
     return source
 
 
 def _parts(context: Context, member: PlanMember) -> tuple[Part, ...]:
-    """A merged log's pieces: those that lie on the workbench's host where they are, the others brought from theirs."""
+    """Return the WAL slices to replay as files on the build host, copying those that are on other hosts."""
     parts: list[Part] = []
-    folder, host = context.work(member) / PIECES, context.host(member)
-    host.call(files.remove_made, folder)
-    for piece in _pieces(context):
-        owner = context.plan.member(piece.member)
+    directory, host = context.work(member) / PIECES, context.host(member)
+    host.call(files.remove_made, directory)
+    for wal_slice in _pieces(context):
+        owner = context.plan.member(wal_slice.member)
         still_fenced(context, owner)
         connection = context.host(owner)
         if connection.name == host.name or (connection.local and host.local):
-            parts.append(Part(wal_dir=piece.wal_dir or owner.place.wal_dir, first=piece.first, last=piece.last))
+            parts.append(
+                Part(wal_dir=wal_slice.wal_dir or owner.place.wal_dir, first=wal_slice.first, last=wal_slice.last)
+            )
             continue
-        host.call(files.make_dir, folder)
-        for some in _fetch(context, piece):
-            parts.append(host.call(build.bring, folder / str(len(parts)), some))
+        host.call(files.make_dir, directory)
+        for batch in _fetch(context, wal_slice):
+            parts.append(host.call(build.bring, directory / str(len(parts)), batch))
     return tuple(parts)
 
 
 def _entries(context: Context) -> Iterator[Entry]:
     """Yield every entry to replay, in order."""
-    for piece in _pieces(context):
-        still_fenced(context, context.plan.member(piece.member))
-        for some in _fetch(context, piece):
-            yield from build.decode(some)
+    for wal_slice in _pieces(context):
+        still_fenced(context, context.plan.member(wal_slice.member))
+        for batch in _fetch(context, wal_slice):
+            yield from build.decode(batch)
 
 
 def _pieces(context: Context) -> tuple[WalSlice, ...]:
-    """What is replayed of which member's log."""
+    """Return the ranges of entries to replay, each with the member whose WAL supplies it."""
     source = context.source
     if source.pieces or source.to_index <= source.from_index or not source.member:
         return source.pieces
     first, last = source.from_index + 1, source.to_index
-    return (WalSlice(member=source.member, wal_dir=source.wal_dir, first=first, last=last, why="it is its own"),)
+    return (
+        WalSlice(member=source.member, wal_dir=source.wal_dir, first=first, last=last, why="from the member's own WAL"),
+    )
 
 
-def _fetch(context: Context, piece: WalSlice) -> Iterator[tuple[bytes, ...]]:
-    """Yield a piece's entries, encoded, a few megabytes at a time."""
-    owner = context.plan.member(piece.member)
-    log = piece.wal_dir or owner.place.wal_dir
-    host = mirrors.reader(context, owner.host, dirs=[os.path.dirname(log) if waldir.is_broken_copy(log) else log])
-    return merge.fetch([piece], lambda _: (host, log))
+def _fetch(context: Context, wal_slice: WalSlice) -> Iterator[tuple[bytes, ...]]:
+    """Yield the encoded entries of a WAL slice, a few megabytes at a time."""
+    owner = context.plan.member(wal_slice.member)
+    wal_dir = wal_slice.wal_dir or owner.place.wal_dir
+    host = mirrors.reader(
+        context, owner.host, dirs=[os.path.dirname(wal_dir) if waldir.is_broken_copy(wal_dir) else wal_dir]
+    )
+    return merge.fetch([wal_slice], lambda _: (host, wal_dir))
 
 
 STEP = StepType(
     kind="build source",
-    does="builds the snapshot that every member is restored from, in a throwaway etcd, where the best source lies",
+    does="builds the snapshot that every member is restored from, using a temporary etcd on the host with the "
+    "best source",
     by_hand=by_hand,
     do=do,
     result=BuiltSource,

@@ -1,4 +1,4 @@
-"""Before a start as is: copy log and db aside, because etcd itself repairs and overwrites what it is started on."""
+"""Copy a member's WAL and db before starting it as is, because etcd repairs and overwrites its files on startup."""
 
 import os
 from dataclasses import dataclass
@@ -14,7 +14,11 @@ from requorum.shellwords import Line, chain, line
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Copied:
-    """How many files were copied; ``parted`` is how many had a second name (a hard link), and are files of their own now."""
+    """The result of copying a member's data.
+
+    - ``files``: the number of files copied.
+    - ``parted``: the number of hard-linked files that were replaced with independent copies.
+    """
 
     files: int
     parted: int = 0
@@ -32,56 +36,60 @@ def by_hand(plan: Plan, member: PlanMember) -> tuple[Line, ...]:
 
 
 def do(context: Context, member: PlanMember) -> Copied:
-    """Copy etcd's own files, links followed; a copy left half done is made again."""
+    """Copy etcd's files, following symlinks. An incomplete copy from an earlier attempt is redone."""
     still_fenced(context, member)
-    host, copied, parted = context.host(member), 0, 0
+    host, copied, unlinked = context.host(member), 0, 0
     for part in parts(context, member, "copy"):
-        folder, work = Path(part.folder), Path(part.work)
-        copied += host.call(member_files.copy, folder, Path(part.kept), work, log=part.log)
-        parted += host.call(member_files.part_from_others, folder, work, log=part.log)
-    return Copied(files=copied, parted=parted)
+        directory, work = Path(part.folder), Path(part.work)
+        copied += host.call(member_files.copy, directory, Path(part.kept), work, log=part.log)
+        unlinked += host.call(member_files.part_from_others, directory, work, log=part.log)
+    return Copied(files=copied, parted=unlinked)
 
 
 def compare(context: Context, member: PlanMember) -> None:
-    """Raise RequorumError unless a member's copies hold what its files hold: they may be all that is left of them one day. One
-    that does not is made anew once."""
+    """Check that a member's copies match the originals, because they may later be the only surviving data.
+
+    A copy that differs is redone once. Raise RequorumError if it still differs.
+    """
     host = context.host(member)
     for part in parts(context, member, "copy"):
-        folder, kept = Path(part.folder), Path(part.kept)
-        if not host.call(member_files.difference, folder, kept, log=part.log):
+        directory, copy_dir = Path(part.folder), Path(part.kept)
+        if not host.call(member_files.difference, directory, copy_dir, log=part.log):
             continue
-        host.call(files.remove_made, kept)
-        host.call(member_files.copy, folder, kept, Path(part.work), log=part.log)
-        if name := host.call(member_files.difference, folder, kept, log=part.log):
+        host.call(files.remove_made, copy_dir)
+        host.call(member_files.copy, directory, copy_dir, Path(part.work), log=part.log)
+        if name := host.call(member_files.difference, directory, copy_dir, log=part.log):
             raise RequorumError(
-                f"{member.name}: {kept}/{name} was copied from {folder}/{name} twice, and is not the same",
-                hint="the disk or the memory of this host may be failing: see dmesg",
+                f"{member.name}: the copy {copy_dir}/{name} still differs from {directory}/{name} after two attempts",
+                hint="the host's disk or memory may be failing; check `dmesg`",
             )
 
 
 def undo(context: Context, member: PlanMember) -> None:
-    """What etcd made of the files is set aside, and the copy takes its place; nothing where no etcd was let write. Each half is
-    done only while its copy is still there, so that it can be interrupted and done again."""
+    """Set aside the files that etcd modified, and move the copies into place. Do nothing if etcd was never unfenced.
+
+    The WAL and the db are each swapped only if their copy still exists, so this can be interrupted and repeated.
+    """
     if not any(step.kind == "configure" and step.member == member.name for step in context.begun()):
         return
     host = context.host(member)
     written, copies = parts(context, member, "rolled-back"), parts(context, member, "copy")
     for part, copied in zip(written, copies, strict=True):
-        returning = context.work(member) / ("returning-log" if part.log else "returning-db")
+        marker = context.work(member) / ("returning-log" if part.log else "returning-db")
         if not host.call(files.there, Path(copied.kept)):
             continue
-        if not host.call(files.there, returning):
+        if not host.call(files.there, marker):
             host.call(member_files.move, Path(part.folder), Path(part.kept), Path(part.work), log=part.log)
-            host.call(files.write_durably, returning, b"")
+            host.call(files.write_durably, marker, b"")
         host.call(member_files.move, Path(copied.kept), Path(part.folder), Path(part.work), log=part.log)
 
 
 STEP = StepType(
     kind="copy aside",
-    does="copies a member's log and db aside, because etcd repairs and overwrites what it is started on",
+    does="copies a member's WAL and db, because etcd repairs and overwrites its files on startup",
     by_hand=by_hand,
     do=do,
     result=Copied,
     undo=undo,
-    undoing="put the copies back",
+    undoing="restore the old data from the copies",
 )

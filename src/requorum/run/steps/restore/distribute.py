@@ -1,4 +1,4 @@
-"""Bring the restored db to every other member at once: the same bytes everywhere, on disk before anything goes on."""
+"""Copy the restored db to all other members in parallel, so that all have identical bytes synced to disk."""
 
 from dataclasses import dataclass
 from urllib.parse import urlsplit
@@ -17,7 +17,12 @@ from requorum.shellwords import INTO, PIPE, Line, Syntax, comment, join, line, o
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Shipped:
-    """The db's ``sha256`` and ``bytes``, to how many members it was ``sent``, and to how many of them through this machine."""
+    """The result of distributing the restored db.
+
+    - ``sha256``, ``bytes``: the checksum and size of the db.
+    - ``sent``: the number of members that it was sent to.
+    - ``relayed``: how many of those transfers went through this machine.
+    """
 
     sha256: str
     sent: int
@@ -30,91 +35,94 @@ def by_hand(plan: Plan, _: None) -> tuple[Line, ...]:
     others = [member for member in plan.started if member.name != source.name]
 
     def cat(member: PlanMember, *redirect: Syntax) -> list[str]:
-        """Use ssh, because whether scp passes a path through the remote shell depends on its version."""
+        """Return an ssh command that reads or writes the db. scp is avoided because its path quoting varies by version."""
         db = f"{parts_of(member, plan.run, 'new')[1].kept}/db"
         return ["ssh", *operands(member.host, join(["cat", *redirect, db]))]
 
     return (
         *(line(*cat(source), PIPE, *cat(member, INTO)) for member in others),
-        comment("sha256sum must be the same everywhere"),
+        comment("check that sha256sum gives the same result on every host"),
     )
 
 
 def do(context: Context, _: None) -> Shipped:
-    """Copy, fsync, compare the sha256; a file that is there and right is not sent again."""
+    """Copy the restored db to each member, fsync it and verify its SHA-256. Skip members that already have it."""
     owner = context.plan.member(context.plan.source_on)
     expected = _restored(context, owner).sha256
     _same_beginning(context, owner)
     source = restored_db(context, owner)
     size = context.host(owner).call(files.size_of, str(source))
-    wanted: list[tuple[PlanMember, str]] = []
+    targets: list[tuple[PlanMember, str]] = []
     for member in context.plan.started:
         host, target = context.host(member), restored_db(context, member)
         if member.name == owner.name or (
             host.call(files.there, target) and host.call(files.sha256_of, target) == expected
         ):
             continue
-        wanted.append((member, str(target)))
-    relayed = send(context, owner, str(source), wanted, expected)
+        targets.append((member, str(target)))
+    relayed = send(context, owner, str(source), targets, expected)
     others = [member for member in context.plan.started if member.name != owner.name]
     parallel_map(lambda member: own(context, member), others)
-    return Shipped(sha256=expected, sent=len(wanted), relayed=relayed, bytes=size)
+    return Shipped(sha256=expected, sent=len(targets), relayed=relayed, bytes=size)
 
 
 def send(context: Context, owner: PlanMember, source: str, wanted: list[tuple[PlanMember, str]], sha256: str) -> int:
-    """Copy a file of a member's host to paths on others; returns to how many it went through this machine."""
+    """Copy a file from ``owner``'s host to other members. Return how many copies were relayed through this machine."""
     if relayed := _straight(context, owner, source, wanted, sha256):
-        aims = [(context.host(member), target) for member, target in relayed]
-        transfer.copy(context.host(owner), source, aims, sha256, context.moved)
+        destinations = [(context.host(member), target) for member, target in relayed]
+        transfer.copy(context.host(owner), source, destinations, sha256, context.moved)
     return len(relayed)
 
 
 def _restored(context: Context, member: PlanMember) -> Restored:
     restored = stage.STEP.of(context.journal, member.name)
     if restored is None:
-        raise RequorumError(f"the journal does not say what was restored on {member.name}")
+        raise RequorumError(f"the journal has no record of the data restored on {member.name}")
     return restored
 
 
 def _same_beginning(context: Context, owner: PlanMember) -> None:
-    """The members' logs must begin where the db that they are brought ends: at the term and index of the source's host.
+    """Raise RequorumError unless every member's WAL starts at the term and index at which the restored db ends.
 
-    The bytes of a ``.snap`` are no measure: 3.6 writes its members in any order (measured).
+    Only the names of the ``.snap`` files are compared, because etcd 3.6 was observed to write the member list in
+    arbitrary order.
     """
-    wanted = _restored(context, owner).snap
+    expected = _restored(context, owner).snap
     for member in context.plan.started:
         snap = _restored(context, member).snap
-        if snap != wanted:
+        if snap != expected:
             raise RequorumError(
-                f"{member.name}: etcdutl wrote {snap} beside the db, but {wanted} on {owner.name}",
-                hint="are their etcdutl of one version?",
+                f"etcdutl created {snap} on {member.name} but {expected} on {owner.name}; the file names must match",
+                hint="check that both hosts have the same etcdutl version",
             )
 
 
 def _straight(
-    context: Context, owner: PlanMember, source: str, wanted: list[tuple[PlanMember, str]], sha256: str
+    context: Context, owner: PlanMember, source: str, targets: list[tuple[PlanMember, str]], sha256: str
 ) -> list[tuple[PlanMember, str]]:
-    """Send it from host to host where that goes; returns what is left to be relayed."""
+    """Send a file directly between hosts where possible, and return the targets that still need a relayed copy."""
     sender = _peer(context, owner)
-    peers = {member.name: _peer(context, member) for member, _ in wanted}
-    able = [(peer, target) for member, target in wanted if (peer := peers[member.name]) is not None]
-    if sender is None or not able:
-        return wanted
-    failed = transfer.straight(sender, source, able, sha256, context.moved)
-    return [(member, target) for member, target in wanted if peers[member.name] is None or peers[member.name] in failed]
+    peers = {member.name: _peer(context, member) for member, _ in targets}
+    direct_targets = [(peer, target) for member, target in targets if (peer := peers[member.name]) is not None]
+    if sender is None or not direct_targets:
+        return targets
+    failed = transfer.straight(sender, source, direct_targets, sha256, context.moved)
+    return [
+        (member, target) for member, target in targets if peers[member.name] is None or peers[member.name] in failed
+    ]
 
 
 def _peer(context: Context, member: PlanMember) -> transfer.Peer | None:
-    """A member's host under its peer address; None where that has no TLS, or the host is this machine."""
-    host, parts = context.host(member), urlsplit(member.config.peer_urls[0] if member.config.peer_urls else "")
-    if member.config.peer is None or not parts.hostname or host.local or not host.has_python:
+    """Return a member's endpoint for direct transfers, or None if its host is local or lacks peer TLS or Python."""
+    host, url = context.host(member), urlsplit(member.config.peer_urls[0] if member.config.peer_urls else "")
+    if member.config.peer is None or not url.hostname or host.local or not host.has_python:
         return None
-    return transfer.Peer(host=host, address=parts.hostname, port=parts.port or 2380, tls=member.config.peer)
+    return transfer.Peer(host=host, address=url.hostname, port=url.port or 2380, tls=member.config.peer)
 
 
 STEP = StepType(
     kind="ship",
-    does="brings the restored db to every other member at once: the same bytes everywhere, on disk",
+    does="copies the restored db to all other members in parallel, so that all have identical bytes on disk",
     by_hand=by_hand,
     do=do,
     result=Shipped,

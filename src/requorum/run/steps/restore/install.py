@@ -1,4 +1,4 @@
-"""Move the restored data into a member's dirs: first the data, then the log."""
+"""Move the restored db, then the new WAL, into a member's directories."""
 
 from dataclasses import dataclass
 from pathlib import Path
@@ -15,39 +15,39 @@ from requorum.shellwords import Line, line
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class MovedIn:
-    """Where the data is now."""
+    """The data dir into which the restored data was moved."""
 
     data_dir: str
 
 
 def by_hand(plan: Plan, member: PlanMember) -> tuple[Line, ...]:
-    log, db = parts_of(member, plan.run, "new")
+    wal, db = parts_of(member, plan.run, "new")
     return (
-        line("chown", "-R", f"--reference={member.place.data_dir}", db.kept, log.kept),
-        *moved((db, log), back=True),
+        line("chown", "-R", f"--reference={member.place.data_dir}", db.kept, wal.kept),
+        *moved((db, wal), back=True),
     )
 
 
 def do(context: Context, member: PlanMember) -> MovedIn:
-    """By rename; what was moved before an interruption stays."""
+    """Rename the restored files into place. Files that an interrupted attempt already moved are left there."""
     still_fenced(context, member)
     host, data_dir = context.host(member), Path(member.place.data_dir)
     if host.call(files.there, restored_db(context, member)):
-        own(context, member)  # the dir may have been given to another user since it was restored
+        own(context, member)  # the data dir's owner may have changed since staging
     put_in(context, member, "new")
     if not host.call(files.there, data_dir / "member" / "snap" / "db"):
-        raise RequorumError(f"{member.name}: {data_dir} holds no restored db")
+        raise RequorumError(f"{member.name}: the restored db is missing from {data_dir}")
     return MovedIn(data_dir=str(data_dir))
 
 
 def undo(context: Context, member: PlanMember) -> None:
-    """Set what was moved in (and what etcd wrote since) aside too."""
+    """Set aside the restored data, including anything that etcd has written since."""
     take_out_written(context, member)
 
 
 STEP = StepType(
     kind="move in",
-    does="moves the restored data into a member's dirs, by rename",
+    does="renames the restored data into a member's directories",
     by_hand=by_hand,
     do=do,
     result=MovedIn,

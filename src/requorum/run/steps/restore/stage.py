@@ -1,9 +1,11 @@
-"""Restore the snapshot beside the old data where it was built; elsewhere make the members' own logs.
+"""Stage the restored data next to each member's old data.
 
-The snapshot is restored once, read in full meanwhile and held against every db that counts, and the result compared with it.
-What ``etcdutl snapshot restore`` writes beside the db (the log, the ``.snap``) depends on the members alone, so the others make
-theirs from a db without data, and are brought the restored db afterwards: the same bytes, half the writing, room for one db, not
-for two.
+The snapshot is restored only once, on the build host. In parallel, it is read in full and compared with the members'
+dbs. The restored db is then compared with the snapshot.
+
+The WAL and ``.snap`` file that ``etcdutl snapshot restore`` creates depend only on the membership. The other members
+therefore create theirs from an empty db and receive the restored db afterward. This gives them identical bytes with
+half the writes and half the disk space.
 """
 
 from concurrent.futures import ThreadPoolExecutor
@@ -31,8 +33,12 @@ from requorum.workbench.audit import Audit
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Restored:
-    """``sha256`` of the restored db, empty where it is still to come, and the name of the ``.snap`` beside it: the term and
-    index at which the member's log begins. Where it was built: how it compares with the dbs that count."""
+    """The result of staging one member's data.
+
+    - ``sha256``: the checksum of the restored db, or empty if the member has yet to receive it.
+    - ``snap``: the name of the ``.snap`` file, which encodes the term and index at which the WAL starts.
+    - ``audit``: on the build host, the result of comparing the snapshot with the members' dbs.
+    """
 
     sha256: str = ""
     snap: str = ""
@@ -42,35 +48,34 @@ class Restored:
 def by_hand(plan: Plan, member: PlanMember) -> tuple[Line, ...]:
     restore = line(*command(member.tools.etcdutl, plan, member))
     if member.name == plan.source_on:
-        return (restore, comment("the result is compared with source.db, page by page"))
+        return (restore, comment("compare the restored db with source.db, page by page"))
     source = plan.member(plan.source_on)
     snapshot = f"{source.host}:{work_of(source, plan.run)}/source.db"
     return (
         comment(
-            f"empty.db: any etcd's db, such as {quote(snapshot)}; the next phase puts the restored db in its place"
+            f"for empty.db, use any etcd db, such as {quote(snapshot)}; the next step replaces it with the restored db"
         ),
         restore,
     )
 
 
 def command(etcdutl: str, plan: Plan, member: PlanMember) -> list[str]:
-    """``etcdutl snapshot restore`` for one member, beside its old data.
+    """Return the ``etcdutl snapshot restore`` command that stages a member's data next to its old data.
 
-    The hash check would tell that the snapshot's sha256 is the one that was just written behind it. What came out is
+    The build host restores the snapshot. Other hosts restore an empty db, only to create their own WAL.
+
+    The hash check is skipped, because it would only confirm the checksum that was just appended. The restored db is
     compared with the snapshot instead.
-
-    Where the source was built it restores the source. Elsewhere it makes the member's own log, from a db without data:
-    the restored db is brought there afterwards.
     """
-    work, here = work_of(member, plan.run), member.name == plan.source_on
-    (new, _), *apart = trees_of(member, plan.run, "new")
+    work, is_builder = work_of(member, plan.run), member.name == plan.source_on
+    (staged_dir, _), *wal_trees = trees_of(member, plan.run, "new")
     argv = [
         etcdutl,
         "snapshot",
         "restore",
-        f"{work}/source.db" if here else f"{work}/empty.db",
+        f"{work}/source.db" if is_builder else f"{work}/empty.db",
         "--data-dir",
-        new,
+        staged_dir,
         "--name",
         member.config.name,
         "--initial-cluster",
@@ -80,35 +85,35 @@ def command(etcdutl: str, plan: Plan, member: PlanMember) -> list[str]:
         "--initial-advertise-peer-urls",
         ",".join(member.config.peer_urls),
     ]
-    argv += [word for new_wal, _ in apart for word in ("--wal-dir", new_wal)]
+    argv += [word for new_wal, _ in wal_trees for word in ("--wal-dir", new_wal)]
     argv.append("--skip-hash-check=true")
-    if here and plan.bump:
+    if is_builder and plan.bump:
         argv += ["--bump-revision", str(plan.bump), "--mark-compacted"]
     return argv
 
 
 def do(context: Context, member: PlanMember) -> Restored:
-    """``etcdutl snapshot restore`` with the member's own name and URLs; a half-done one is made anew."""
-    host, here = context.host(member), member.name == context.plan.source_on
+    """Run ``etcdutl snapshot restore`` with the member's name and URLs, discarding any incomplete earlier attempt."""
+    host, is_builder = context.host(member), member.name == context.plan.source_on
     empty = context.work(member) / "empty.db"
     for tree, _ in trees_of(member, context.plan.run, "new"):
         host.call(files.make_dir, Path(tree).parent)
         host.call(files.remove_made, Path(tree))
     _room(context, member)
-    if not here:
+    if not is_builder:
         host.call(files.write_durably, empty, emptydb.content())
     argv = command(context.tools(member).etcdutl, context.plan, member)
-    limit = seconds_for(build_snapshot.built(context).size if here else 0)
+    limit = seconds_for(build_snapshot.built(context).size if is_builder else 0)
     source = context.work(member) / "source.db"
     with ThreadPoolExecutor(max_workers=2) as pool:
-        auditing = pool.submit(_audited, context, member, source) if here else None
+        auditing = pool.submit(_audited, context, member, source) if is_builder else None
         try:
             host.call(commands.run, argv, seconds=limit, cwd=str(context.work(member)))
         except commands.ProgramError as err:
             raise RequorumError(
                 f"{member.name}: the snapshot could not be restored: {err}", hint=f"the command was: {err.command}"
             ) from err
-        comparing = pool.submit(_compared, context, member) if here else None
+        comparing = pool.submit(_compared, context, member) if is_builder else None
         audited = auditing.result() if auditing is not None else Restored().audit
         digest = comparing.result() if comparing is not None else ""
     host.call(files.remove_made, empty)
@@ -117,39 +122,41 @@ def do(context: Context, member: PlanMember) -> Restored:
 
 
 def audit_of(journal: Journal) -> Audit:
-    """How the restored db compares with those that count, as far as a run has come."""
+    """Return the result of comparing the built snapshot with the members' dbs. It is empty until staging completes."""
     restored = STEP.of(journal, journal.plan.source_on)
     return (restored or Restored()).audit
 
 
 def _audited(context: Context, member: PlanMember, built: Path) -> Audit:
-    """Read what was built in full, and compare it with the dbs of the members that count (:mod:`requorum.workbench.audit`).
-    Against the db that it was built from, which was read in full, a comparison of their pages does both.
+    """Read the built snapshot in full, and compare it with the members' dbs (:mod:`requorum.workbench.audit`).
 
-    Raises Refused when one holds what the built one does not, unless the operator named the source in spite of that.
+    The db that the snapshot was built from has already been read in full, so a page comparison with it serves both
+    purposes. Raise Refused if a db has records that the snapshot lacks, unless the operator chose the source
+    explicitly.
     """
-    plan, others = context.plan, build_snapshot.witnesses(context)
+    plan, member_dbs = context.plan, build_snapshot.witnesses(context)
     host = _reader(context, member, built)
-    inside = [db for db in others if db.host is host and host.call(data_dir.grown_from, str(built), db.path)]
+    base_dbs = [db for db in member_dbs if db.host is host and host.call(data_dir.grown_from, str(built), db.path)]
     with ThreadPoolExecutor(max_workers=1) as pool:
-        reading = None if inside else pool.submit(host.call, build.read, built)
-        ahead = next(iter(context.read_ahead), None)  # a run that was resumed has none
-        audited = audit.audit(audit.Db(name="source", host=host, path=str(built)), others, inside, ahead)
+        reading = None if base_dbs else pool.submit(host.call, build.read, built)
+        prefetched = next(iter(context.read_ahead), None)  # a resumed run has none
+        audited = audit.audit(audit.Db(name="source", host=host, path=str(built)), member_dbs, base_dbs, prefetched)
         if reading is not None:
             reading.result()
     if audited.differ and not plan.named:
         raise Refused(
-            f"{context.source.id} was built, and does not hold what other disks hold: {'; '.join(audited.differ)}",
+            f"the snapshot built from {context.source.id} lacks data that is on other disks: "
+            f"{'; '.join(audited.differ)}",
             code="source-differs",
             changed=f"etcd is fenced on {', '.join(member.name for member in plan.members)}; no member's data was changed",
-            hint=f"keep every disk; requorum rollback {plan.run} lifts the fences; a source that you name yourself "
-            f"(requorum plan --source ID) is taken in spite of what others hold",
+            hint=f"keep every disk; run `requorum rollback {plan.run}` to lift the fences; to use a source "
+            "despite the differences, choose it explicitly with `requorum plan --source ID`",
         )
     return audited
 
 
 def _reader(context: Context, member: PlanMember, *paths: Path) -> Connection:
-    """Return a connection that reads files which this run made. Unlike old data, these must be readable."""
+    """Return a connection that can read files created by this run. Unlike for old data, read errors are fatal."""
     mirror = mirrors.of(context, member.host)
     if mirror is None:
         return context.host(member)
@@ -159,23 +166,24 @@ def _reader(context: Context, member: PlanMember, *paths: Path) -> Connection:
 
 
 def _room(context: Context, member: PlanMember) -> None:
-    """Raise RequorumError when the restored db and its log do not fit beside the old data."""
-    need, folder = build_snapshot.built(context).size + LOG_BYTES, Path(snap_work_of(member, context.plan.run))
-    free = context.host(member).call(files.free_bytes, folder)
-    if free < need:
+    """Raise RequorumError if there is not enough free space for the restored db and its WAL."""
+    needed, directory = build_snapshot.built(context).size + LOG_BYTES, Path(snap_work_of(member, context.plan.run))
+    free = context.host(member).call(files.free_bytes, directory)
+    if free < needed:
         raise RequorumError(
-            f"{member.name}: no room for the restored data: {need} bytes needed, {free} free in {folder}",
-            hint="make room there, then resume",
+            f"{member.name}: not enough disk space for the restored data: {needed} bytes needed, {free} free in "
+            f"{directory}",
+            hint="free up space on that disk, then resume the run",
         )
 
 
 def restored_db(context: Context, member: PlanMember) -> Path:
-    """The restored db, until it is moved in."""
+    """Return the path where the restored db is staged until it is installed."""
     return Path(parts_of(member, context.plan.run, "new")[1].kept) / "db"
 
 
 def _compared(context: Context, member: PlanMember) -> str:
-    """The sha256 of a restored db; raises RequorumError when it holds anything but its snapshot."""
+    """Return the SHA-256 of the restored db. Raise RequorumError if its contents differ from the snapshot."""
     host, db = context.host(member), restored_db(context, member)
     snapshot = str(context.work(member) / "source.db")
     try:
@@ -188,33 +196,35 @@ def _compared(context: Context, member: PlanMember) -> str:
         raise RequorumError(f"{member.name}: the restored db cannot be read: {err}") from err
     if fault:
         raise RequorumError(
-            f"{member.name}: the restored db does not hold what the snapshot holds: {fault}",
-            hint="the disk or the memory of this host may be failing; resume restores it again",
+            f"{member.name}: the restored db does not match the snapshot: {fault}",
+            hint="the host's disk or memory may be failing; resume the run to retry the restore",
         )
     return sha256
 
 
 def _snap(context: Context, member: PlanMember) -> str:
-    host, folder = context.host(member), restored_db(context, member).parent
-    names = [name for name in host.call(files.names_in, folder) if name.endswith(".snap")]
+    host, directory = context.host(member), restored_db(context, member).parent
+    names = [name for name in host.call(files.names_in, directory) if name.endswith(".snap")]
     if len(names) != 1:
-        raise RequorumError(f"{member.name}: etcdutl left {len(names)} .snap files in {folder}, one was expected")
+        raise RequorumError(f"{member.name}: expected one .snap file in {directory}, but etcdutl created {len(names)}")
     return names[0]
 
 
 def own(context: Context, member: PlanMember) -> None:
-    """Give the restored files the owner of the old ones, and make them durable."""
+    """Give the restored files the same owner as the old ones, and sync them to disk."""
     host = context.host(member)
-    for tree, folder in trees_of(member, context.plan.run, "new"):
-        like = next((one for one in (folder, member.place.data_dir) if host.call(files.there, Path(one))), "")
-        if like:
-            host.call(mounts.own_tree_like, Path(tree), Path(like))
+    for tree, directory in trees_of(member, context.plan.run, "new"):
+        reference = next(
+            (path for path in (directory, member.place.data_dir) if host.call(files.there, Path(path))), ""
+        )
+        if reference:
+            host.call(mounts.own_tree_like, Path(tree), Path(reference))
         host.call(mounts.sync_tree, Path(tree))
 
 
 STEP = StepType(
     kind="restore beside",
-    does="restores the snapshot beside the old data where it was built; elsewhere makes the members' own logs",
+    does="restores the snapshot next to the old data on the build host, and creates a new WAL on each other member",
     by_hand=by_hand,
     do=do,
     result=Restored,
