@@ -1,4 +1,4 @@
-"""What every step is given: the plan, the journal, the hosts, and a way to ask the operator."""
+"""The context that is passed to every step, and shared operations on a member's files."""
 
 import math
 import time
@@ -25,19 +25,21 @@ from requorum.workbench.audit import Ahead
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Context:
-    """One run in progress.
+    """The state of a run in progress, shared by its steps.
 
-    ``ask`` shows a text, and returns whether the operator confirmed with the cluster's name. ``fresh``: this process
-    began the run. ``leaving`` are the hosts that it begins to leave out, with the reason. ``data_moved``: a process before this
-    one has moved data, or started a member. ``yes``: nobody is asked, so nothing is done but what was agreed to before.
-    ``programs`` are etcd's programs on this machine: members here run with them, and hosts that lack etcd's programs are
-    brought them. ``behind`` are runs that follow this one at once, and bring back what both have stopped. ``waiting``: since when
-    threads of etcd wait for their disk (:mod:`requorum.run.support.stuck_process`). ``deadline``: when a shutdown must
-    have stopped etcd, on
-    the monotonic clock. ``read_ahead``: what was read of the members' dbs while the source was built. ``copies``: what
-    this machine holds of hosts without Python (:mod:`requorum.run.support.mirrors`). ``holder``: the name of the fence
-    under which a
-    rollback leaves etcd, instead of starting it.
+    - ``ask``: shows a prompt, and returns whether the operator confirmed by typing the cluster name.
+    - ``local_binaries``: the etcd binaries on this machine, used for local members and copied to hosts that lack them.
+    - ``fresh``: whether this process started the run.
+    - ``newly_left_out``: the hosts that this process excludes from the run, with the reasons.
+    - ``data_moved``: whether an earlier process moved data or started a member.
+    - ``yes``: whether prompts are disabled. The run then does only what was approved beforehand.
+    - ``deadline``: the monotonic time by which a shutdown must have stopped etcd.
+    - ``following_runs``: the runs that directly follow this one and will restart the services that they share with it.
+    - ``hold_fence``: the name of the fence that a rollback leaves on etcd instead of starting it.
+    - ``snapshot_tasks``: the snapshot being saved in the background, if any.
+    - ``read_ahead``: the data read from the members' dbs while the source was being built.
+    - ``copies``: local copies of files from hosts without Python (:mod:`requorum.run.support.mirrors`).
+    - ``blocked_since``: when each etcd thread was first seen blocked on disk I/O.
     """
 
     journal: Journal
@@ -58,125 +60,136 @@ class Context:
     copies: Copies = field(default_factory=Copies)
     waiting: dict[str, float] = field(default_factory=dict)
     interrupted: Callable[[], bool] = lambda: False
-    caught_up: Callable[[str, int, int], None] = lambda _who, _applied, _of: None
-    moved: Callable[[str, int, int], None] = lambda _who, _done, _of: None
+    caught_up: Callable[[str, int, int], None] = lambda _member, _applied, _total: None
+    moved: Callable[[str, int, int], None] = lambda _host, _done, _total: None
 
     @property
     def plan(self) -> Plan:
-        """The plan that is carried out: once the fenced disks were read again, what was decided then."""
+        """The effective plan, including any changes from the re-survey after fencing."""
         return self.journal.plan
 
     @property
     def source(self) -> Source:
-        """The source, as it was when the fenced disks were read again: its log may have grown since the plan."""
+        """The source as of the re-survey after fencing. Its WAL may have grown since the plan was made."""
         if self.plan.source is None:
             raise RequorumError("this plan has no source")
         return self.plan.source
 
     @property
     def least_revision(self) -> int:
-        """Where the cluster must stand at the end."""
+        """The minimum revision that the cluster must reach by the end of the run."""
         return self.plan.least_revision
 
     def steps(self) -> list[Step]:
-        """Every step of the plan."""
+        """Return all steps of the plan."""
         return [step for phase in self.plan.phases for step in phase.steps]
 
     def begun(self) -> list[Step]:
-        """Every step of the plan that began."""
+        """Return the steps of the plan that have been started."""
         return [step for step in self.steps() if step.id in self.journal.begun]
 
     @property
     def members(self) -> tuple[PlanMember, ...]:
-        """Every member whose host takes part."""
+        """The members whose hosts have not been excluded from the run."""
         return tuple(member for member in self.plan.members if member.host not in self.journal.left_out)
 
     def host(self, member: PlanMember) -> Connection:
-        """The host that a member is on."""
+        """Return the connection to a member's host."""
         return self.connections[member.host]
 
     def tools(self, member: PlanMember) -> Binaries:
-        """etcd's programs on a member's host; those that the operator named are for members on this machine."""
-        here = not member.deployment.supervised and self.host(member).local
-        return self.programs if here and self.programs else member.tools
+        """Return the etcd binaries for a member. Local, unsupervised members use those that the operator supplied."""
+        is_local = not member.deployment.supervised and self.host(member).local
+        return self.programs if is_local and self.programs else member.tools
 
     def asked(self) -> list[Asked]:
-        """The members that run in the end, and how each is asked."""
+        """Return a client for each member that will be running at the end of the run."""
         return [self.asked_of(member) for member in self.plan.started]
 
     def asked_of(self, member: PlanMember) -> Asked:
-        """How a member is asked: on its own host, with its own certificates."""
-        inside = self.plan.switches and member.bring_tools and member.deployment.image
-        tools = self._in_container(member) if inside else self.tools(member)
-        return Asked(host=self.host(member), tools=tools, config=member.config)
+        """Return a client that queries a member from its own host, with its own certificates."""
+        use_container = self.plan.switches and member.bring_tools and member.deployment.image
+        member_binaries = self._in_container(member) if use_container else self.tools(member)
+        return Asked(host=self.host(member), tools=member_binaries, config=member.config)
 
     def _in_container(self, member: PlanMember) -> Binaries:
-        """The programs of a member's own container, once that runs: who only asks it needs no copy of them."""
+        """Wait for a member's container to start, and return the binaries inside it. Queries need no copy of them."""
         deadline = time.monotonic() + HEALTH_SECONDS
-        while not isinstance(found := binaries.find(self.host(member), member.deployment, member.config), Binaries):
+        while not isinstance(
+            container_binaries := binaries.find(self.host(member), member.deployment, member.config), Binaries
+        ):
             time.sleep(1)
-            if (why := self.dead(member.config)) or time.monotonic() > deadline:
-                raise RequorumError(f"{member.name} does not run: {why or 'its container has not started'}")
-        return found
+            if (reason := self.dead(member.config)) or time.monotonic() > deadline:
+                raise RequorumError(f"{member.name} is not running: {reason or 'its container has not started'}")
+        return container_binaries
 
     def dead(self, config: MemberConfig) -> str:
-        """Why a member that was started does not run any more; empty while it does. Whoever waits for one asks this, so a Ctrl-C
-        ends the waiting; so does an etcd that hangs."""
+        """Return why a started member is no longer running, or an empty string if it is running.
+
+        Loops that wait for a member call this, so it also raises RequorumError after Ctrl-C or if etcd is hung.
+        """
         self.go_on()
         member = self.plan.member(config.name)
-        host, folders = self.host(member), folders_of(member)
-        if why := kinds.of(member.deployment).dead(host, member.deployment, folders):
-            return why
-        stuck_process.refuse(host, member.name, folders, self.waiting)
+        host, directories = self.host(member), folders_of(member)
+        if reason := kinds.of(member.deployment).dead(host, member.deployment, directories):
+            return reason
+        stuck_process.refuse(host, member.name, directories, self.waiting)
         return ""
 
     def go_on(self) -> None:
-        """Raise RequorumError once the operator wants the run to stop."""
+        """Raise RequorumError if the operator has interrupted the run."""
         if self.interrupted():
             raise RequorumError("interrupted")
 
     def work(self, member: PlanMember) -> Path:
-        """This run's folder on the file system of a member's data dir."""
+        """Return this run's work directory on the file system of a member's data dir."""
         return Path(work_of(member, self.plan.run))
 
 
 def folders_of(member: PlanMember) -> list[Path]:
-    """The dirs that a member's etcd writes to."""
+    """Return the directories that a member's etcd writes to."""
     return [Path(member.place.data_dir), Path(member.place.wal_dir)]
 
 
 def nothing_runs(context: Context, member: PlanMember) -> None:
-    """Raise RequorumError when a process is on a member's files."""
+    """Raise RequorumError if any process has the member's files open."""
     running = context.host(member).call(processes.holders_of, folders_of(member))
     if running:
         holder = running[0]
         raise RequorumError(
-            f"{member.name}: {holder.command!r} (pid {holder.pid}) is on the member's files",
-            hint="something starts etcd past the fence: find out what, stop it, and type the command again",
+            f"{member.name}: {holder.command!r} (pid {holder.pid}) has the member's files open",
+            hint="find and stop whatever is starting etcd despite the fence, then rerun the command",
         )
 
 
 def still_fenced(context: Context, member: PlanMember) -> None:
-    """Raise RequorumError unless this run's fence stands and nothing runs on the files. A disk that is only read has no fence."""
+    """Raise RequorumError unless this run's fence is in place and no process has the member's files open.
+
+    Members that the run only reads have no fence, so only their open files are checked.
+    """
     if member in context.plan.only_read:
         nothing_runs(context, member)
         return
-    by = kinds.of(member.deployment).fenced_by(context.host(member), member.deployment)
-    if by != context.plan.run:
+    fence = kinds.of(member.deployment).fenced_by(context.host(member), member.deployment)
+    if fence != context.plan.run:
         raise RequorumError(
             f"{member.name}: the fence is gone ({kinds.by_hand(member.deployment).fence_at(member.deployment)} was replaced)",
-            hint="somebody, or a configuration tool, wrote the file back: stop that, then resume",
+            hint="a person or a configuration management tool overwrote the file; prevent further changes, "
+            "then resume the run",
         )
     nothing_runs(context, member)
 
 
 def parts(context: Context, member: PlanMember, name: str) -> tuple[Part, Part]:
-    """A member's log and its db, and where this run keeps them under a name."""
+    """Return a member's WAL and db directories, each paired with its location in the run's subdirectory ``name``."""
     return parts_of(member, context.plan.run, name)
 
 
 def take_out(context: Context, member: PlanMember, name: str, *, others: bool = False) -> int:
-    """Move a member's own files out of its folders, into this run's; returns how many. ``others``: whatever lies there."""
+    """Move a member's etcd files into the run's subdirectory ``name``, and return how many were moved.
+
+    With ``others``, all other files in the same directories are moved too.
+    """
     host = context.host(member)
     return sum(
         host.call(member_files.move, Path(part.folder), Path(part.kept), Path(part.work), log=part.log, others=others)
@@ -185,21 +198,24 @@ def take_out(context: Context, member: PlanMember, name: str, *, others: bool = 
 
 
 def put_in(context: Context, member: PlanMember, name: str, displaced: str = "") -> None:
-    """Move what this run keeps under a name into a member's dirs. What lies in its place goes under the name ``displaced``; where
-    there is none, that is an error."""
+    """Move the files in the run's subdirectory ``name`` into a member's directories.
+
+    Files that are in the way are moved to the subdirectory ``displaced``. Without ``displaced``, they cause an error.
+    """
     run, host = context.plan.run, context.host(member)
-    aside = [Path(tree) for tree, _ in trees_of(member, run, displaced)] if displaced else [None, None]
-    for (tree, folder), other in zip(trees_of(member, run, name), aside, strict=False):
-        host.call(member_files.put_in, Path(tree), Path(folder), other)
+    displaced_trees = [Path(tree) for tree, _ in trees_of(member, run, displaced)] if displaced else [None, None]
+    for (tree, directory), other in zip(trees_of(member, run, name), displaced_trees, strict=False):
+        host.call(member_files.put_in, Path(tree), Path(directory), other)
 
 
 def take_out_written(context: Context, member: PlanMember) -> None:
-    """Set aside what the run put into a member's dirs, and what its etcd has written there since; folders that were not there
-    before go."""
+    """Set aside the files that the run installed and that etcd has written since. Remove directories the run created."""
     take_out(context, member, "rolled-back")
     host = context.host(member)
-    made = [Path(part.folder) for part in parts(context, member, "old") if not host.call(files.there, Path(part.kept))]
-    for folder in made:
-        host.call(files.remove_if_empty, folder)
-    if len(made) == len(parts(context, member, "old")):
+    created = [
+        Path(part.folder) for part in parts(context, member, "old") if not host.call(files.there, Path(part.kept))
+    ]
+    for directory in created:
+        host.call(files.remove_if_empty, directory)
+    if len(created) == len(parts(context, member, "old")):
         host.call(files.remove_if_empty, Path(member.place.data_dir) / "member")

@@ -1,4 +1,4 @@
-"""What a run is going to do on a member's disk, tried before anything depends on it: files moved there and back, room written."""
+"""Test renames and free space on a member's disk before the run depends on them."""
 
 from pathlib import Path
 
@@ -10,34 +10,38 @@ from requorum.run.support.context import Context, parts
 from requorum.shellwords import quote
 
 LOG_BYTES = 64 << 20
-"""etcd and etcdutl preallocate WAL files of this size."""
+"""The size of a WAL file as preallocated by etcd and etcdutl."""
 START_BYTES = 2 * LOG_BYTES
-"""What an etcd needs to start: a WAL file and its next one."""
+"""The free space that etcd needs to start: the current WAL file and the next one."""
 BENCH = 3
-"""The workbench holds the copy of a db that is opened, the snapshot that is saved from it, and a log."""
+"""The space that the temporary etcd needs, as a multiple of the db size: a db copy, a snapshot and a WAL."""
 
 
-def try_disk(context: Context, member: PlanMember, room: int) -> None:
-    """Raise RequorumError unless a member's files can be moved to where this run keeps them, ``room`` bytes be written beside its
-    db, and its configuration be changed."""
+def try_disk(context: Context, member: PlanMember, needed_bytes: int) -> None:
+    """Raise RequorumError unless the run can make its changes on a member's disk.
+
+    The member's files must be movable to the work directory, ``needed_bytes`` must fit next to its db, and its
+    configuration must be modifiable.
+    """
     host = context.host(member)
     for part in parts(context, member, "old"):
-        if why := host.call(member_files.trial, Path(part.folder), Path(part.work), 0 if part.log else room):
-            spared = context.plan.kind != "replace member" and len(context.plan.members) > 2
-            others = f"; or go on without it: --without {quote(member.name)}" if spared else ""
+        if reason := host.call(member_files.trial, Path(part.folder), Path(part.work), 0 if part.log else needed_bytes):
+            can_skip = context.plan.kind != "replace member" and len(context.plan.members) > 2
+            skip_hint = f"; or add `--without {quote(member.name)}` to continue without this member" if can_skip else ""
             raise RequorumError(
-                f"{member.name}: {why}", hint=f"make room there, or mend the disk, then type the command again{others}"
+                f"{member.name}: {reason}", hint=f"free up space or repair the disk, then rerun the command{skip_hint}"
             )
-    changed = member.deployment.files if member.role != "keep" else ()
-    if path := host.call(member_files.locked, [Path(one) for one in changed]):
+    config_files = member.deployment.files if member.role != "keep" else ()
+    if path := host.call(member_files.locked, [Path(file) for file in config_files]):
         raise RequorumError(
-            f"{member.name}: {path} may not be changed (chattr +i or +a), and etcd is fenced and started by it",
-            hint=f"chattr -i -a {quote(path)}, then type the command again",
+            f"{member.name}: {path} is immutable or append-only (chattr +i or +a), but must be changed to fence "
+            "and start etcd",
+            hint=f"run `chattr -i -a {quote(path)}`, then rerun the command",
         )
 
 
 def room_for(context: Context, member: PlanMember) -> int:
-    """How many bytes a run will write on a member's disk until it is started, beside what lies there."""
+    """Return the additional disk space, in bytes, that a run needs on a member's disk up to and including its start."""
     plan = context.plan
     if member.role in ("leave fenced", "keep") or plan.switches:
         return 0
@@ -46,16 +50,16 @@ def room_for(context: Context, member: PlanMember) -> int:
     if plan.source is None or not plan.source.db:
         return START_BYTES
     owner = context.connections[plan.source.host] if plan.source.host else LocalConnection()
-    gone = plan.source.host in context.journal.left_out
-    db = member.place.used if gone else owner.call(files.size_of, plan.source.db)
-    return room_to_build(db) if member.name == plan.source_on else db + LOG_BYTES + START_BYTES
+    source_left_out = plan.source.host in context.journal.left_out
+    db_size = member.place.used if source_left_out else owner.call(files.size_of, plan.source.db)
+    return room_to_build(db_size) if member.name == plan.source_on else db_size + LOG_BYTES + START_BYTES
 
 
 def least_room(db: int, *, builds: bool) -> int:
-    """The free bytes below which the steps of a rebuild from a db of so many refuse to begin."""
+    """Return the minimum free space, in bytes, that the rebuild steps require for a db of ``db_size`` bytes."""
     return (BENCH if builds else 1) * db + LOG_BYTES
 
 
 def room_to_build(db: int) -> int:
-    """The bytes that a rebuild from a db of so many writes where the source is built."""
+    """Return the space, in bytes, that a rebuild uses on the build host for a db of ``db_size`` bytes."""
     return max(2 * db + START_BYTES, BENCH * db) + LOG_BYTES

@@ -17,16 +17,17 @@ IsFinished = Callable[[str], bool]
 
 
 def finished_on(connections: Connections, places: Sequence[tuple[str, DiskLayout]]) -> IsFinished:
-    """Return a test of whether a recovery or replacement has finished, according to most of the members at ``places``.
+    """Return a predicate that checks whether a majority of members report a recovery or replacement as finished.
 
-    A run of another cluster on the same hosts is unknown to them, so its fences are never taken for leftovers.
+    ``layouts`` gives each member's host and disk layout. These members have no record of another cluster's runs on the
+    same hosts, so that cluster's fences are never mistaken for leftovers.
     """
 
     return lambda run: not is_power_run(run) and takeover.state_by_vote(connections, places, run) == journal.FINISHED
 
 
 def finished_in(survey: Survey, connections: Connections) -> IsFinished:
-    """Return :func:`finished_on` for the members of a survey."""
+    """Return the :func:`finished_on` predicate for the members of a survey."""
     return finished_on(connections, traces.places(survey))
 
 
@@ -36,9 +37,10 @@ def runs_fencing(fenced: Iterable[Service | ControlPod], is_finished: IsFinished
 
 
 def release(connection: Connection, is_finished: IsFinished) -> list[str]:
-    """Remove finished runs' fences from kubelet and the control plane, start what ran before, and return its names.
+    """Lift finished runs' fences from kubelet and the control plane, and return the names of the unfenced services.
 
-    The run would have done this on every host, whether or not its etcd member serves. etcd's own fence stays.
+    Services that were running before are started. The run would have done this on every host, whether or not its etcd
+    member is serving. The fence on etcd itself stays.
     """
     services, pods = gather.services_of(connection), gather.pods_of(connection)
     runs = runs_fencing([*services, *pods], is_finished)
@@ -55,6 +57,6 @@ def release(connection: Connection, is_finished: IsFinished) -> list[str]:
 def stale_lock(connection: Connection, place: DiskLayout, is_finished: IsFinished) -> str:
     """Return the finished run that still holds a member's lock, or an empty string."""
     run = ""
-    with contextlib.suppress(RequorumError):  # whoever needs an unreadable lock reports it
+    with contextlib.suppress(RequorumError):  # an unreadable lock is reported by the command that needs it
         run = lock.read_at(connection, Path(place.work, "lock.json")).get("run", "")
     return run if is_finished(run) else ""

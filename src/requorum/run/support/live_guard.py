@@ -1,7 +1,7 @@
-"""Nothing that lives is stopped by a run: what answers with a leader is found before anything is locked, fenced or stopped.
+"""Prevent a recovery from stopping a live cluster, by checking for a leader before locking, fencing or stopping.
 
-The survey looked too; but a quorum can come back between the survey and the fence, and a count of voters can be wrong. The
-operator's own word for stopping what lives is ``requorum fence``.
+The survey checks this too, but quorum can return between the survey and the fence, and the voter count can be wrong. To
+stop a live cluster, the operator must run ``requorum fence``.
 """
 
 from collections.abc import Sequence
@@ -17,87 +17,95 @@ from requorum.verdict.explain.text import who_leads
 
 
 class Lives(Refused):
-    """etcd serves, and nothing was stopped"""
+    """The run was refused because etcd is serving. Nothing was stopped."""
 
     default_code = "cluster-live"
 
 
 def refuse_living(context: Context, members: Sequence[PlanMember], changed: str = "") -> None:
-    """Raise Refused when one of these members answers with a leader; nothing once the run has moved or started any.
+    """Raise Refused if any of ``members`` reports a leader.
 
-    ``changed`` says what this run may have stopped already, empty for nothing.
-    A replacement and a shutdown happen while the cluster lives: their plans are not looked at.
+    ``changed`` describes what the run may already have stopped, if anything. The check is skipped once the run has
+    moved data or started a member. It is also skipped for replacements, shutdowns and startups, which work on a live
+    cluster.
     """
     if context.plan.kind == "replace member" or context.plan.switches or context.data_moved or not members:
         return
-    answers = parallel_map(lambda member: _leads(context, member), members)
-    alive = [member.name for member, answer in zip(members, answers, strict=True) if answer]
+    responses = parallel_map(lambda member: _leads(context, member), members)
+    alive = [member.name for member, response in zip(members, responses, strict=True) if response]
     if alive:
-        begun = bool(changed)
-        back = f" (requorum rollback {context.plan.run} takes back what this run has begun)" if begun else ""
-        raise (Refused if begun else Lives)(
-            f"{who_leads(alive)}: a recovery stops nothing that lives",
+        has_changes = bool(changed)
+        rollback_hint = (
+            f" (run `requorum rollback {context.plan.run}` to undo the changes made so far)" if has_changes else ""
+        )
+        raise (Refused if has_changes else Lives)(
+            f"{who_leads(alive)}; a recovery does not stop a live cluster",
             code="cluster-live",
             changed=changed or "nothing was stopped or changed",
-            hint="look at what it serves: requorum check; if that is to be given up all the same: requorum fence stops it, "
-            f"then plan again{back}",
+            hint="run `requorum check` to inspect the live cluster; to recover anyway and give up its current "
+            f"state, stop it with `requorum fence` and make a new plan{rollback_hint}",
         )
 
 
 def answering(context: Context, members: Sequence[PlanMember]) -> str:
-    """A client or peer URL of these members, whose hosts cannot be reached, at which something listens; empty for none. It is
-    tried from every host that can be reached."""
-    away = {*context.journal.absent, *context.journal.left_out, *(member.host for member in members)}
-    others = [context.host(member) for member in context.plan.members if member.host not in away]
+    """Return a client or peer URL of ``members`` that accepts connections, or an empty string.
+
+    The members' own hosts are unreachable, so each URL is probed from every reachable host.
+    """
+    unavailable = {*context.journal.absent, *context.journal.left_out, *(member.host for member in members)}
+    others = [context.host(member) for member in context.plan.members if member.host not in unavailable]
     urls = [url for member in members for url in (member.config.endpoint, *member.config.peer_urls)]
-    tried = [(host, url) for url in urls for host in (others or [LocalConnection()])]
-    found = _answers(tried)
-    return next((url for (_, url), answered in zip(tried, found, strict=True) if answered), "")
+    probes = [(host, url) for url in urls for host in (others or [LocalConnection()])]
+    results = _answers(probes)
+    return next((url for (_, url), responded in zip(probes, results, strict=True) if responded), "")
 
 
 def refuse_answering(plan: Plan, listed: Sequence[Peer], hosts: Sequence[Connection]) -> None:
-    """Raise Refused where the member that a plan takes for lost answers one of these hosts, at a URL that the cluster lists."""
+    """Raise Refused if the member that the plan treats as lost responds to any of ``hosts`` on a registered peer URL."""
     urls = {url for peer in listed if plan.lost and peer.id == plan.replaces for url in peer.peer_urls}
-    tried = [(host, url) for url in sorted(urls) for host in hosts]
-    for (host, url), answered in zip(tried, _answers(tried), strict=True):
-        if answered:
+    probes = [(host, url) for url in sorted(urls) for host in hosts]
+    for (host, url), responded in zip(probes, _answers(probes), strict=True):
+        if responded:
             raise Refused(
-                f"{plan.lost} is not lost: {url} answers (asked from {host.name})",
+                f"{plan.lost} is not lost: {url} responded to a probe from {host.name}",
                 code="member-running",
                 changed="no member was removed",
-                hint="check the name; if it is to go all the same, stop that etcd first",
+                hint="check the member name; to remove this member anyway, stop its etcd first",
             )
 
 
-def _answers(tried: Sequence[tuple[Connection, str]]) -> list[bool]:
-    """Probe each URL from its host. Raises RequorumError if no host could probe a URL: that does not show that it is silent."""
+def _answers(probes: Sequence[tuple[Connection, str]]) -> list[bool]:
+    """Probe each URL from the paired host, and return whether each responded.
+
+    Raise RequorumError if no host could probe a URL, because the member behind it may still be running.
+    """
     probed: set[str] = set()
     failures: dict[str, str] = {}
 
     def probe(host: Connection, url: str) -> bool:
         try:
-            answered = status.answers(host, url)
+            responded = status.answers(host, url)
         except (RequorumError, OSError) as err:
             failures[url] = str(err)
             return False
         probed.add(url)
-        return answered
+        return responded
 
-    found = parallel_map(lambda pair: probe(*pair), tried)
+    results = parallel_map(lambda pair: probe(*pair), probes)
     if url := min(failures.keys() - probed, default=""):
-        raise RequorumError(f"cannot tell whether {url} answers: {failures[url]}", hint="rerun the command")
-    return found
+        raise RequorumError(f"cannot determine whether {url} is responding: {failures[url]}", hint="rerun the command")
+    return results
 
 
 def _leads(context: Context, member: PlanMember) -> bool:
-    """Whether a member serves: by its own health, which needs no program, else by its status."""
+    """Return whether a member has a leader. Try the health check first, which needs no etcdctl, and then the status."""
     host, config = context.host(member), member.config
     try:
         if health.check(host, config, lambda: context.tools(member)).serving:
             return True
         if not status.answers(host, config.endpoint):
             return False
-        answer = status.ask(host, config, context.tools(member))
+        response = status.ask(host, config, context.tools(member))
     except RequorumError:
-        return False  # it cannot be reached: the step itself says so
-    return isinstance(answer, LiveEvidence) and bool(answer.leader)
+        return False  # the step itself will report the unreachable host
+    return isinstance(response, LiveEvidence) and bool(response.leader)

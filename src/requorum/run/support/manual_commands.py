@@ -1,4 +1,4 @@
-"""Commands that the runbook lines of several steps share."""
+"""Runbook commands that several steps share."""
 
 from collections.abc import Sequence
 from pathlib import Path
@@ -10,16 +10,19 @@ from requorum.proof.alarms import LONG_TIMEOUT
 from requorum.shellwords import THEN, Line, comment, line, literal_pattern, matching, operands
 
 LOG_IN = comment(
-    "authentication is enabled; first run this by itself, and type the password: "
-    "read -rs ETCDCTL_PASSWORD; export ETCDCTL_PASSWORD ETCDCTL_USER=root"
+    "authentication is enabled; first run this command on its own and enter the password: read -rs "
+    "ETCDCTL_PASSWORD; export ETCDCTL_PASSWORD ETCDCTL_USER=root"
 )
-"""Not etcdctl's own prompt: from a command in the background, it would send the password to the shell."""
+"""The runbook comment that explains how to supply the etcd password.
+
+etcdctl's own prompt is avoided, because with a background command the typed password would go to the shell.
+"""
 
 
 def ctl(members: Sequence[PlanMember], *, slow: bool = False) -> list[str]:
-    """Return etcdctl with these members' endpoints and the first one's certificates.
+    """Return the etcdctl arguments for these members' endpoints, using the first member's certificates.
 
-    ``slow`` is for requests whose time grows with the db.
+    ``slow`` adds a long timeout, for requests whose duration grows with the db size.
     """
     endpoints = ",".join(member.config.endpoint for member in members)
     argv = ["etcdctl", f"--endpoints={endpoints}", *(_tls_flags(members[0]) if members else [])]
@@ -32,17 +35,20 @@ def _tls_flags(member: PlanMember) -> list[str]:
 
 
 def below(plan: Plan, member: PlanMember, name: str) -> str:
-    """Return the path of one of the run's files on a member."""
+    """Return the path of a file in the run's work directory on a member's host."""
     return f"{work_of(member, plan.run)}/{name}"
 
 
 def moved(parts: Sequence[Part], *, back: bool = False) -> tuple[Line, ...]:
-    """Move a member's own files to where a run keeps them, or ``back``. The directories stay."""
+    """Return the commands that move a member's etcd files to the run's work directory, or from it if ``back`` is set.
+
+    The directories themselves stay in place.
+    """
     lines = []
     for part in parts:
         source, target = (part.kept, part.folder) if back else (part.folder, part.kept)
         patterns = ("*.wal*",) if part.log else ("db", "*.snap*")
-        note = "" if back or part.log else "it is harmless if there is no .snap file"
+        note = "" if back or part.log else "ignore the error if there is no .snap file"
         lines += [
             line("mkdir", "-p", target),
             line("mv", "-n", *(matching(source, pattern) for pattern in patterns), f"{target}/", note=note),
@@ -51,7 +57,7 @@ def moved(parts: Sequence[Part], *, back: bool = False) -> tuple[Line, ...]:
 
 
 def fence_pod(pod: ControlPod, run: str) -> Line:
-    """Take a manifest out of kubelet's directory."""
+    """Return the command that moves a static pod's manifest out of kubelet's manifest directory."""
     path = Path(pod.manifest)
     return line(
         "mkdir",
@@ -68,12 +74,18 @@ def fence_pod(pod: ControlPod, run: str) -> Line:
 
 
 def stop_pod(pod: ControlPod) -> Line:
-    """End a pod's processes. Linux keeps only 15 characters of a process name."""
+    """Return the command that terminates a pod's processes. Linux truncates process names to 15 characters."""
     pattern = literal_pattern(pod.program[:15])
-    return line("pkill", "-TERM", "-x", *operands(pattern), note="until it is gone: ctr -n k8s.io tasks list")
+    return line(
+        "pkill",
+        "-TERM",
+        "-x",
+        *operands(pattern),
+        note="wait until the container is gone; check with: ctr -n k8s.io tasks list",
+    )
 
 
 def restore_pod(pod: ControlPod, run: str) -> Line:
-    """Give a manifest back to kubelet."""
+    """Return the command that moves a static pod's manifest back into kubelet's manifest directory."""
     note = "then wait for /readyz" if pod.program == controlplane.PROGRAMS[0] else ""
     return line("mv", "-n", parked_manifests.fenced_path(Path(pod.manifest), run), pod.manifest, note=note)

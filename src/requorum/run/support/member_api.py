@@ -1,5 +1,7 @@
-"""The members of a cluster that lives: who they are, and how one is changed. One at a time, each change looked for before it
-is made."""
+"""List and change the members of a live cluster.
+
+Callers make one change at a time, and first check whether it has already been made.
+"""
 
 import time
 from collections.abc import Sequence
@@ -17,17 +19,20 @@ from requorum.survey.member import status
 from requorum.survey.member.endpoint import Denied
 
 QUORUM_SECONDS = 10.0
-"""So long an election may take, or a supervisor that starts a member again."""
+"""Seconds to allow for an election, or for a supervisor to restart a member."""
 STEADY_SECONDS = 60.0
-"""etcd changes no members before they have been connected for 5 s (HealthInterval in server.go), by its own measure."""
+"""Seconds to keep retrying a membership change.
+
+etcd rejects changes until it considers the members to have been connected for 5 s (HealthInterval in server.go).
+"""
 
 
 _REFUSALS = output.LEARNER_BEHIND, output.NOT_A_LEARNER, output.UNHEALTHY_CLUSTER
-"""What a leader says, and every member would."""
+"""Errors that come from the leader, so retrying through another member would not help."""
 
 
 class QuorumLost(RequorumError):
-    """failed: the members that run on have lost their quorum; ``hosts`` are those of the members that are down"""
+    """The remaining members have lost quorum. ``hosts`` lists the hosts of the members that are down."""
 
     def __init__(self, message: str, hosts: Sequence[str], hint: str) -> None:
         super().__init__(message, hint=hint)
@@ -35,19 +40,19 @@ class QuorumLost(RequorumError):
 
 
 def gate_quorum(context: Context, members: Sequence[PlanMember]) -> None:
-    """Raise QuorumLost unless one of these members has a leader, or gets one soon."""
-    why: dict[str, RequorumError] = {}
+    """Wait briefly for any of ``members`` to have a leader, and raise QuorumLost if none does."""
+    errors: dict[str, RequorumError] = {}
     for member in members:
         try:
             return prove.wait_healthy(context.asked_of(member), context.dead, QUORUM_SECONDS)
         except RequorumError as err:
-            why[member.name] = err
+            errors[member.name] = err
     context.go_on()
-    down = [member for member in members if not isinstance(why[member.name], prove.NotHealthy)]
+    down = [member for member in members if not isinstance(errors[member.name], prove.NotHealthy)]
     raise QuorumLost(
-        f"quorum is lost: {'; '.join(err.message for err in why.values())}",
+        f"the cluster has lost quorum: {'; '.join(err.message for err in errors.values())}",
         [member.host for member in down],
-        "; ".join(dict.fromkeys(hint for member in down if (hint := why[member.name].hint))),
+        "; ".join(dict.fromkeys(hint for member in down if (hint := errors[member.name].hint))),
     )
 
 
@@ -59,23 +64,23 @@ def require_root(context: Context) -> None:
 
 
 def votes(context: Context) -> bool:
-    """Whether the new member has been promoted. Where quorum is lost nobody lists the members, but it knows itself."""
+    """Return whether the new member has been promoted. If the member list is unavailable, ask the member itself."""
     try:
         peer = new_member(context)
     except RequorumError:
-        new = context.plan.replaced
-        answer = status.ask(context.host(new), new.config, context.tools(new))
-        return isinstance(answer, LiveEvidence) and not answer.learner
+        replaced = context.plan.replaced
+        response = status.ask(context.host(replaced), replaced.config, context.tools(replaced))
+        return isinstance(response, LiveEvidence) and not response.learner
     return peer is not None and not peer.learner
 
 
-def listed(context: Context, speakers: Sequence[PlanMember] = ()) -> tuple[Peer, ...]:
-    """The members of now."""
-    return status.peers_of(ctl(context, speakers or keeping(context), "member", "list"))
+def listed(context: Context, members: Sequence[PlanMember] = ()) -> tuple[Peer, ...]:
+    """Return the cluster's current member list."""
+    return status.peers_of(ctl(context, members or keeping(context), "member", "list"))
 
 
 def new_member(context: Context) -> Peer | None:
-    """The new member, by its peer URLs: it has no name before its first start."""
+    """Find the new member in the member list by its peer URLs, because it has no name until its first start."""
     urls = set(context.plan.replaced.config.peer_urls)
     return next(
         (peer for peer in listed(context) if urls & set(peer.peer_urls) and peer.id != context.plan.replaces), None
@@ -83,13 +88,15 @@ def new_member(context: Context) -> Peer | None:
 
 
 def keeping(context: Context) -> list[PlanMember]:
-    """The members that run on."""
+    """Return the members that keep running during a replacement."""
     return [member for member in context.plan.members if member.role == "keep"]
 
 
 def change(context: Context, *words: str) -> Any:
-    """etcdctl against the members that run on, as soon as etcd lets us: right after a start or another change it does not. Raises
-    QuorumLost where it never will."""
+    """Run an etcdctl membership change, retrying while etcd reports an unhealthy cluster.
+
+    etcd does that briefly after a start or another change. Raise QuorumLost if the cluster has lost quorum.
+    """
     deadline = time.monotonic() + STEADY_SECONDS
     while True:
         try:
@@ -101,25 +108,27 @@ def change(context: Context, *words: str) -> Any:
         time.sleep(0.5)
 
 
-def ctl(context: Context, speakers: Sequence[PlanMember], *words: str) -> Any:
-    """Ask members that run, one after the other, until one answers; raises QuorumLost where none can."""
-    failed = ""
+def ctl(context: Context, members: Sequence[PlanMember], *words: str) -> Any:
+    """Run etcdctl against each member in turn, and return the first successful response.
+
+    If all fail, raise QuorumLost if the cluster has no quorum, and another RequorumError otherwise.
+    """
+    last_error = ""
     denials = []
-    for member in speakers:
+    for member in members:
         try:
             return context.asked_of(member).json(words)
         except Denied as err:
-            denials.append(
-                err
-            )  # a follower forwards a promotion without the credentials, so the leader may still accept it
+            # A follower forwards a promotion without the credentials, so the leader may still accept it.
+            denials.append(err)
         except Unreachable as err:
-            failed = err.message
+            last_error = err.message
         except commands.ProgramError as err:
-            failed = commands.last_line(err.detail) or str(err)
-            if any(refusal in failed for refusal in _REFUSALS):
+            last_error = commands.last_line(err.detail) or str(err)
+            if any(refusal in last_error for refusal in _REFUSALS):
                 break
     else:
-        if denials and not failed:
+        if denials and not last_error:
             raise denials[0]
-        gate_quorum(context, speakers)
-    raise RequorumError(f"etcdctl {shellwords.join(words)}: {failed}")
+        gate_quorum(context, members)
+    raise RequorumError(f"etcdctl {shellwords.join(words)}: {last_error}")

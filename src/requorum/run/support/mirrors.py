@@ -1,6 +1,6 @@
-"""What a run copies to this machine from hosts without Python, where it keeps the copies, and how the plan says so.
+"""Manage the local copies that a run makes of files on hosts without Python.
 
-The copies are never a run's only record of anything: any step can make them again, on any machine.
+The copies are disposable: any step can recreate them, on any machine.
 """
 
 import shutil
@@ -20,12 +20,12 @@ from requorum.verdict.model import Verdict
 
 
 def directory(plan: Plan) -> Path:
-    """Return the directory for a run's copies. It is never taken from a plan, which may have come from a host."""
+    """Return the directory for a run's local copies. The path is computed locally, because a plan may come from a host."""
     return state_folder().absolute() / "runs" / plan.run / "copies"
 
 
 def remove(plan: Plan) -> None:
-    """Remove the directory that a killed process left. It holds dead links on Linux, and the copies themselves on macOS."""
+    """Remove the copies directory that a killed process left. It contains dangling links on Linux, and data on macOS."""
     shutil.rmtree(directory(plan), ignore_errors=True)
 
 
@@ -35,47 +35,51 @@ def builds_here(plan: Plan) -> bool:
 
 
 def note(plan: Plan) -> str:
-    """Return what the operator must know about the copies; empty if the plan makes none."""
+    """Return the notice that informs the operator about the local copies, or an empty string if the plan makes none."""
     if not plan.without_python:
         return ""
     return (
-        f"No usable Python on {', '.join(plan.without_python)}. Their dbs and WALs, which hold every Secret, are copied to "
-        f"{directory(plan)} (mode 0700) on this machine, read in full, and removed before any data is moved. "
-        f"Another machine that resumes the run uses its own state directory. {built_by(plan)}"
+        f"No usable Python on {', '.join(plan.without_python)}. The dbs and WALs, which contain every Secret, "
+        f"will be copied to {directory(plan)} (mode 0700) on this machine and read in full. The copies are "
+        "deleted before any data is moved. If you resume the run from another machine, that machine's state "
+        f"directory is used. {built_by(plan)}"
     ).strip()
 
 
 def built_by(plan: Plan) -> str:
-    """Return a sentence that says where the source is built; empty if a host does that alone."""
+    """Return a notice that this machine builds the source, or an empty string if a host builds it."""
     if not builds_here(plan):
         return ""
     return f"This machine builds and checks the source; etcd itself runs only on {plan.member(plan.source_on).host}."
 
 
 def way_back(plan: Plan, verdict: Verdict) -> str:
-    """Return what to do when the copies show more than the plan knew. A new plan alone would say the same again."""
-    back = f"requorum rollback {plan.run} lifts the fences"
-    python = f"install python3 on {', '.join(plan.without_python)}, so that a new plan reads their dbs in full"
-    choices = " or ".join(f"requorum recover --source {quote(source.id)}" for source in verdict.sources[:3])
-    return f"{back}; then {python}" + (f", or choose what to keep: {choices}" if choices else "")
+    """Return the hint for when reading the local copies in full contradicts the plan.
+
+    Just planning again would not help, because without Python the same plan would result.
+    """
+    rollback_hint = f"run `requorum rollback {plan.run}` to lift the fences"
+    python_hint = f"install python3 on {', '.join(plan.without_python)} so that a new plan can read the dbs in full"
+    choices = " or ".join(f"`requorum recover --source {quote(source.id)}`" for source in verdict.sources[:3])
+    return f"{rollback_hint}; then {python_hint}" + (f", or choose the data to keep with {choices}" if choices else "")
 
 
 def of(context: Context, host: str) -> Mirror | None:
-    """Return a host's mirror; None if it reads its own files, or the plan did not announce copies of them."""
+    """Return the local mirror of a host's files, or None if the host has Python or the plan does not allow copies."""
     if host not in context.plan.without_python or context.connections[host].has_python:
         return None
 
-    def tell(name: str, done: int, size: int) -> None:
+    def report_progress(name: str, done: int, size: int) -> None:
         context.go_on()
         context.moved(name, done, size)
 
-    return context.copies.mirror(context.connections[host], directory(context.plan), tell)
+    return context.copies.mirror(context.connections[host], directory(context.plan), report_progress)
 
 
 def reader(context: Context, host: str, *, files: Iterable[str | Path] = (), dirs: Iterable[str] = ()) -> Connection:
-    """Return a connection that can read these files and directories of a host, after copying them if it has no Python.
+    """Return a connection that can read the given paths of a host, copying them locally if the host has no Python.
 
-    If the host's disk does not return them, the result is the host itself: its shell reports what is wrong with them.
+    If the files cannot be read, return the connection to the host itself, whose shell will report the error.
     """
     mirror = of(context, host)
     if mirror is None:
@@ -93,11 +97,11 @@ def reader(context: Context, host: str, *, files: Iterable[str | Path] = (), dir
 def for_survey(context: Context) -> Connections:
     """Return connections that can read every member and snapshot of the plan in full."""
     plan = context.plan
-    snapshots = [location(named, context.connections.names()) for named in plan.snapshots]
+    snapshots = [location(snapshot, context.connections.names()) for snapshot in plan.snapshots]
 
     def copy(host: str) -> Connection:
-        places = [member.place for member in (*plan.members, *plan.only_read) if member.host == host]
-        layouts = [datadir.layout_of(place.data_dir, place.wal_dir) for place in places]
+        disks = [member.place for member in (*plan.members, *plan.only_read) if member.host == host]
+        layouts = [datadir.layout_of(disk.data_dir, disk.wal_dir) for disk in disks]
         return reader(
             context,
             host,

@@ -1,4 +1,4 @@
-"""What the steps of a shutdown and of a startup have in common: their result, their time, and how things are stopped."""
+"""Shared code for shutdown and startup steps: results, time limits, and stopping services."""
 
 import contextlib
 import math
@@ -28,16 +28,25 @@ from requorum.survey.member.status import port_of
 
 T = TypeVar("T")
 MUST_SECONDS = 30.0
-"""Of a time limit, so much is kept for stopping the writers and etcd."""
+"""Seconds of a shutdown's time limit that are reserved for stopping Kubernetes and etcd."""
 RESTART_SECONDS = 2.0
-"""So long a plain process is watched after its end: runit and supervisord start it again after one second."""
+"""Seconds to watch for a restart after stopping a plain process. runit and supervisord restart it after one second."""
 GRACE_SECONDS = 5.0
-"""An API server waits a minute for its watchers to leave. It keeps no state, and takes no new request meanwhile."""
+"""Seconds that an API server gets to exit before it is killed.
+
+It would otherwise wait a minute for watchers to disconnect. It is stateless and accepts no new requests during that
+time.
+"""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Outcome:
-    """What a step has ``done`` something to, and what it has ``left`` as it was. ``warnings`` make the run end with exit 3."""
+    """The result of a shutdown or startup step.
+
+    - ``done``: the items that the step acted on.
+    - ``left``: the items that it left unchanged.
+    - ``warnings``: problems that make the run exit with code 3.
+    """
 
     done: tuple[str, ...] = ()
     left: tuple[str, ...] = ()
@@ -47,22 +56,25 @@ class Outcome:
 
 
 def outcomes(journal: Journal) -> list[Outcome]:
-    """What each step that is done has to say, in their order."""
+    """Return the outcomes of all completed steps, in plan order."""
     steps = (step for phase in journal.plan.phases for step in phase.steps)
     return [outcome for step in steps if (outcome := journal.result(step.kind, step.who, Outcome))]
 
 
 def spare(context: Context) -> float:
-    """The seconds that are left for what is merely nice; infinite without a limit."""
+    """Return the seconds available for optional steps, or infinity if there is no time limit."""
     return context.deadline - time.monotonic() - MUST_SECONDS
 
 
-def optional(context: Context, omitted: Reason, act: Callable[[], Outcome], share: float = 1.0) -> Outcome:
-    """Do what a forced shutdown can do without, in a ``share`` of the spare time; ``omitted`` says what it means if not."""
+def optional(context: Context, omitted: Reason, action: Callable[[], Outcome], share: float = 1.0) -> Outcome:
+    """Run an action that a forced shutdown can skip, allowing it the fraction ``share`` of the spare time.
+
+    If no time is left, or the action fails during a forced shutdown, return the warning ``omitted``.
+    """
     try:
         if (seconds := share * spare(context)) < 1:
-            return add_warnings(Outcome(), replace(omitted, text=f"{omitted.text}: there was no time"))
-        return call_with_timeout(act, seconds)
+            return add_warnings(Outcome(), replace(omitted, text=f"{omitted.text}: not enough time was left"))
+        return call_with_timeout(action, seconds)
     except (RequorumError, OSError) as err:
         if not context.plan.power.force or context.interrupted():
             raise
@@ -76,36 +88,47 @@ def _end_programs(host: Connection) -> None:
         host.call(commands.end_all)
 
 
-def until(context: Context, look: Callable[[], T], seconds: float, good: Callable[[T], object] = lambda _: True) -> T:
-    """Look until what is seen is ``good``. After so many seconds: what was seen last, or the RequorumError of the last look."""
+def until(
+    context: Context, probe: Callable[[], T], seconds: float, accept: Callable[[T], object] = lambda _: True
+) -> T:
+    """Call ``probe`` until ``accept`` is true for its result, and return that result.
+
+    A RequorumError from ``probe`` is ignored for ``seconds``. After that, return the result of one final call, or raise
+    its error.
+    """
     deadline = time.monotonic() + seconds
     while True:
         context.go_on()
         late = time.monotonic() > deadline
         with contextlib.suppress(*(() if late else (RequorumError,))):
-            if good(seen := look()) or late:
-                return seen
+            if accept(result := probe()) or late:
+                return result
         time.sleep(min(1.0, seconds / 20))
 
 
 def kubectl(context: Context) -> Kubectl | None:
-    """The way to the cluster's Kubernetes, which may just be starting; None where it has none. Raises RequorumError."""
+    """Return a kubectl client for the cluster, or None if it has no Kubernetes.
+
+    Kubernetes may still be starting, so this may wait. Raise RequorumError if it cannot be reached.
+    """
     plan = context.plan
     hosts = [context.connections[host.name] for host in plan.hosts if host.name not in context.journal.left_out]
     expected = plan.power.cordoned or any(host.pods or host.services for host in plan.hosts)
-    patient = math.isinf(context.deadline) and expected
-    seconds = 6 * prove.CALL_SECONDS if patient else 0
+    may_wait = math.isinf(context.deadline) and expected
+    seconds = 6 * prove.CALL_SECONDS if may_wait else 0
     return until(context, lambda: kubectl_for(context.asked_of(plan.speaker), plan.power.kubeconfig, hosts), seconds)
 
 
 def runs(context: Context, member: PlanMember) -> bool:
-    """Whether a process is on a member's files."""
+    """Return whether any process has the member's files open."""
     return bool(context.host(member).call(processes.holders_of, folders_of(member)))
 
 
 def stop_programs(connection: Connection, host: PlanHost, names: Sequence[str]) -> Outcome:
-    """Stop some programs of Kubernetes until the next boot. Where they are static pods kubelet goes first: it
-    would restart them."""
+    """Stop the named Kubernetes components until the next boot.
+
+    For static pods, kubelet is stopped first, because it would restart them.
+    """
     services, pods = host.running(names)
     if pods:
         probes.cancel_timer(connection)
@@ -125,23 +148,26 @@ def _stop_unit(connection: Connection, unit: str) -> None:
 
 
 def stop_by_hand(host: PlanHost, names: Sequence[str]) -> tuple[Line, ...]:
-    """The same, as a person would type it."""
+    """Return the runbook commands that stop the named Kubernetes components on a host."""
     services, pods = host.running(names)
     stopped = [kubelet.UNIT] * bool(pods) + [service.unit for service in services]
     return (line(*systemctl("stop", *stopped)), *map(stop_pod, pods))
 
 
 def stop_member(host: Connection, plan: Plan, member: PlanMember) -> None:
-    """Stop a member's etcd; behind a fence where the cluster is held, unless it has somebody else's."""
-    kind = kinds.of(member.deployment)
-    if plan.power.hold and not kind.fenced_by(host, member.deployment):
-        kind.fence(host, member.deployment, plan.run)
-    kind.stop(host, member.deployment, folders_of(member))
+    """Stop a member's etcd. With ``--hold``, fence it first unless it is already fenced."""
+    driver = kinds.of(member.deployment)
+    if plan.power.hold and not driver.fenced_by(host, member.deployment):
+        driver.fence(host, member.deployment, plan.run)
+    driver.stop(host, member.deployment, folders_of(member))
     let_in(host, member)
 
 
 def gate_restart(host: Connection, plan: Plan, member: PlanMember, deadline: float) -> None:
-    """Raise RequorumError where a member does not stay stopped. Who has started a plain process is not known."""
+    """Raise RequorumError if a stopped member is running again.
+
+    A plain process is watched for a short time, because an unknown supervisor may restart it.
+    """
     if not member.deployment.supervised and not plan.power.hold:
         time.sleep(max(min(RESTART_SECONDS, (deadline - time.monotonic()) / 2), 0))
     if host.call(processes.holders_of, folders_of(member)):
@@ -149,14 +175,14 @@ def gate_restart(host: Connection, plan: Plan, member: PlanMember, deadline: flo
 
 
 def restarted(names: Sequence[str]) -> RequorumError:
-    """The error for members that were stopped, and run."""
+    """Return the error for members that are running again after being stopped."""
     return RequorumError(
-        f"something has started the etcd of {', '.join(names)} again",
-        hint="where a supervisor does that: requorum shutdown --hold --force fences it",
+        f"etcd restarted unexpectedly on {', '.join(names)}",
+        hint="if a supervisor is restarting etcd, run `requorum shutdown --hold --force` to fence it",
     )
 
 
 def let_in(host: Connection, member: PlanMember) -> None:
-    """Let clients reach a member's port again, if a shutdown has shut them out."""
+    """Unblock a member's client port if a shutdown blocked it."""
     if member.deployment.supervised:
         machine.let_in(host, port_of(member.config.endpoint))

@@ -1,4 +1,4 @@
-"""Refuse, at plan time, a recovery that a later step would stop for lack of disk space."""
+"""Refuse a recovery at planning time if a later step would run out of disk space."""
 
 from requorum.errors import RequorumError
 from requorum.evidence.model import DbEvidence, Survey
@@ -10,27 +10,31 @@ from requorum.survey.member.copies import ROOM_HINT
 
 
 def require_room(plan: Plan, survey: Survey) -> None:
-    """Raise RequorumError if a member's disk, or this machine's, is too full for the plan."""
-    db = _source_size(plan, survey)
+    """Raise RequorumError if a member's host or this machine has too little free space for the plan."""
+    db_size = _source_size(plan, survey)
     for member in plan.started if plan.source else ():
-        need = disk_probe.least_room(db, builds=member.name == plan.source_on)
-        if member.place.free < need:
-            without = f"; or go on without it: --without {quote(member.name)}" if len(plan.members) > 2 else ""
+        needed = disk_probe.least_room(db_size, builds=member.name == plan.source_on)
+        if member.place.free < needed:
+            skip_hint = (
+                f"; or add `--without {quote(member.name)}` to continue without this member"
+                if len(plan.members) > 2
+                else ""
+            )
             raise RequorumError(
-                f"{member.name}: no room for the restored data: {need >> 20} MiB needed, {member.place.free >> 20} MiB free "
-                f"beside {member.place.data_dir} on {member.host}",
+                f"{member.name}: not enough disk space for the restored data: {needed >> 20} MiB needed, "
+                f"{member.place.free >> 20} MiB free at {member.place.data_dir} on {member.host}",
                 code="no-space",
                 changed="nothing was changed",
-                hint=f"make room there, then rerun the command{without}",
+                hint=f"free up space on that disk, then rerun the command{skip_hint}",
             )
     if not plan.without_python:
         return
     directory = mirrors.directory(plan)
-    need = room_for_copies(survey, plan.without_python, built=db if mirrors.builds_here(plan) else 0)
-    if (free := files.free_bytes(directory)) < need:
+    needed = room_for_copies(survey, plan.without_python, built=db_size if mirrors.builds_here(plan) else 0)
+    if (free := files.free_bytes(directory)) < needed:
         raise RequorumError(
-            f"no room on this machine for the data of {', '.join(plan.without_python)} (no usable Python there): "
-            f"{need >> 20} MiB needed, {free >> 20} MiB free in {directory}",
+            f"not enough disk space on this machine to copy the data from {', '.join(plan.without_python)} (no "
+            f"usable Python): {needed >> 20} MiB needed, {free >> 20} MiB free in {directory}",
             code="no-space",
             changed="nothing was changed",
             hint=f"{ROOM_HINT}, or install python3 on those hosts; then rerun the command",
@@ -38,19 +42,22 @@ def require_room(plan: Plan, survey: Survey) -> None:
 
 
 def room_for_copies(survey: Survey, hosts: tuple[str, ...], *, built: int) -> int:
-    """Return the bytes needed here for the files of some hosts, and for a source of ``built`` bytes and its restored db."""
-    need = 2 * built + disk_probe.LOG_BYTES
+    """Return the local disk space, in bytes, needed to copy the files of ``hosts``.
+
+    This includes space for a locally built snapshot of ``built`` bytes and for its restored db.
+    """
+    needed = 2 * built + disk_probe.LOG_BYTES
     for member in survey.members:
         if member.host in hosts and member.layout:
-            need += member.layout.used
+            needed += member.layout.used
     for snapshot in survey.snapshots:
         if snapshot.host in hosts and snapshot.readable_db:
-            need += snapshot.readable_db.file_size
-    return need
+            needed += snapshot.readable_db.file_size
+    return needed
 
 
 def _source_size(plan: Plan, survey: Survey) -> int:
-    """Return the bytes of pages in the db that the source begins with; 0 if it begins empty."""
+    """Return the total size in bytes of the pages in the source's base db, or 0 if the source has no db."""
     source = plan.source
     dbs = [(member.host, member.db) for member in survey.members]
     dbs += [(snapshot.host, snapshot.db) for snapshot in survey.snapshots]

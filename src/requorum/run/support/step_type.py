@@ -1,5 +1,7 @@
-"""What a kind of step is: one value that holds all there is to know of it. Each stands in a file of its own in ``run/steps``,
-and all of them in :mod:`requorum.run.engine.registry`."""
+"""The definition of a step kind.
+
+Each kind has its own module in ``run/steps`` and is listed in :mod:`requorum.run.engine.registry`.
+"""
 
 from collections.abc import Callable
 from dataclasses import dataclass
@@ -17,23 +19,31 @@ Again = Literal["never", "until data is moved", "always"]
 
 
 def nothing_to_undo(_: Context, __: object) -> None:
-    """The undo of a step that changes nothing, or only what ``requorum cleanup`` removes."""
+    """Do nothing. This is the undo for steps that change nothing, or only create files that ``cleanup`` removes."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class StepType(Generic[T, R]):
-    """A kind of step, of a member, of a host, or of the cluster (the target is None).
+    """The implementation of a step kind. Its target is a member, a host, or None for the whole cluster.
 
-    ``does`` says in a sentence what it does, ``by_hand`` what a person would type instead. ``do`` carries it out, also when it
-    was half done before, and returns a ``result`` that the journal keeps; raises RequorumError or OSError. ``undo`` takes it
-    back where it began; it may be interrupted and called again, too, and looks at the disk. ``undoing`` is what a rollback calls
-    that. ``undone_after``: it is taken back as soon as that kind of step began, because it may have been done by hand since.
-
-    ``again``: whether a resumed run does it again although it is done. ``moves_data``: a member's data is moved, or its etcd
-    may write to it from here on. ``waits``: for what it waits, and how long at most. ``unlocked``: it does not need the members'
-    locks. ``asks``: it asks the operator. ``in_turn``: one after the other, not at the same time; ``spaced``: starts that follow
-    each other at once wait for each other, where members compare themselves first; ``undone_in_turn``: a leader that is stopped
-    together with its followers tries for 15 seconds to hand its leadership over to them.
+    - ``kind``: the identifier that is stored in plans and journals.
+    - ``description``: a one-sentence summary of the step.
+    - ``runbook_lines``: returns the equivalent manual commands.
+    - ``do``: performs the step, even after a partial attempt. It raises RequorumError or OSError on failure.
+    - ``result``: the type that ``do`` returns. Its fields are stored in the journal.
+    - ``undo``: reverts a started step, based on the state of the disk. It can be interrupted and repeated.
+    - ``undo_title``: the title that a rollback shows for ``undo``.
+    - ``undone_after``: another step kind. Once that step has started, a rollback also undoes this one, because the
+      operator may have performed it manually.
+    - ``repeat``: whether a resumed run repeats the step after it has completed.
+    - ``moves_data``: the step moves a member's data, or allows etcd to write to it.
+    - ``wait_note``: progress text that says what the step is waiting for, and for how long at most.
+    - ``unlocked``: the step does not need the members' locks.
+    - ``interactive``: the step may prompt the operator.
+    - ``sequential``: the targets are processed one at a time.
+    - ``staggered``: the targets start at intervals if the initial corruption check would make them wait for each other.
+    - ``undo_sequential``: the targets are undone one at a time. A leader that is stopped together with its followers
+      spends 15 seconds trying to transfer leadership to them.
     """
 
     kind: StepKind
@@ -54,5 +64,8 @@ class StepType(Generic[T, R]):
     undone_in_turn: bool = False
 
     def of(self, journal: Journal, target: str = "") -> R | None:
-        """What the step of a member or a host (of the cluster, where none is named) came to; None where it is not done."""
+        """Return this step's recorded result, or None if it has not completed.
+
+        ``target`` is the member or host, or empty for a cluster-wide step.
+        """
         return journal.result(self.kind, target, self.result)

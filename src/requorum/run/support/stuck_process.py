@@ -1,4 +1,4 @@
-"""An etcd that runs and does nothing: somebody has stopped it, or it waits for a disk that does not answer."""
+"""Detect an etcd process that is suspended by a signal or blocked on an unresponsive disk."""
 
 import time
 from collections.abc import Sequence
@@ -9,21 +9,26 @@ from requorum.hosts.connection import Connection
 from requorum.hosts.system import processes
 
 BLOCKED_SECONDS = 40.0
-"""Linux gives a disk 30 s for a request (SCSI), and tries again."""
+"""Seconds of blocked disk I/O after which etcd counts as hung. Linux retries a SCSI request after 30 s."""
 
 
 def refuse(host: Connection, name: str, folders: Sequence[Path], since: dict[str, float]) -> None:
-    """Raise RequorumError where the etcd on a member's folders hangs. ``since`` keeps when its threads began to wait."""
+    """Raise RequorumError if the etcd process that uses ``directories`` is hung.
+
+    ``blocked_since`` records, across calls, when each thread was first seen blocked.
+    """
     for thread in host.call(processes.threads_on, list(folders)):
         if thread.state == "T":
             raise RequorumError(
-                f"{name}: its etcd (pid {thread.pid}) was stopped by a signal, and answers nobody",
-                hint=f"kill -CONT {thread.pid} on {host.name} lets it go on",
+                f"{name}: etcd (pid {thread.pid}) was suspended by a signal and is not responding",
+                hint=f"run `kill -CONT {thread.pid}` on {host.name} to resume the process",
             )
         if thread.state == "D":
-            began = since.setdefault(f"{host.name} {thread}", time.monotonic())
-            if time.monotonic() > began + BLOCKED_SECONDS:
+            blocked_at = since.setdefault(f"{host.name} {thread}", time.monotonic())
+            if time.monotonic() > blocked_at + BLOCKED_SECONDS:
                 raise Unreachable(
-                    f"{name}: its etcd (pid {thread.pid}) has waited {BLOCKED_SECONDS:.0f} s for its disk: no signal ends that",
-                    hint=f"look at the disk of {host.name} (dmesg), and power that host off where it does not answer",
+                    f"{name}: etcd (pid {thread.pid}) has been blocked on disk I/O for {BLOCKED_SECONDS:.0f} s "
+                    "and cannot be interrupted by a signal",
+                    hint=f"check the disk on {host.name} with `dmesg`, and power off the host if the disk does "
+                    "not respond",
                 )
