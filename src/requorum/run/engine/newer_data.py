@@ -9,7 +9,6 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Literal
 
-from requorum.evidence.model import DbEvidence
 from requorum.hosts.system import files
 from requorum.hosts.system.cleanup import TREES
 from requorum.reasons import reasons_of
@@ -177,11 +176,7 @@ def _reached(cluster_id: int, current: Sequence[Holding]) -> int:
 
 def _snapshot_revision(context: Context, snapshots: Sequence[Location]) -> int:
     for snapshot in snapshots:
-        db = (
-            context.connections[snapshot.host]
-            .call(data_dir.read_snapshot, snapshot.path, snapshot.host, in_full=False)
-            .db
-        )
-        if isinstance(db, DbEvidence):
+        host = context.connections[snapshot.host]
+        if db := host.call(data_dir.read_snapshot, snapshot.path, snapshot.host, in_full=False).readable_db:
             return db.revision
     return 0

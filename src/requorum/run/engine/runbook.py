@@ -2,7 +2,7 @@
 
 from dataclasses import replace
 
-from requorum.procedures.model import Plan, Step, target_of
+from requorum.procedures.model import Plan, Step, host_of, target_of
 from requorum.run.engine import registry
 from requorum.run.support.manual_commands import LOG_IN
 from requorum.shellwords import Line, line, quote
@@ -51,13 +51,8 @@ def _phase_lines(plan: Plan, done: tuple[str, ...]) -> list[str]:
             continue
         lines.append(f"{number:2}. {phase.title}")
         for step in steps:
-            lines += _step_lines(plan, step)
+            lines += [_on(host_of(plan, step), command) for command in _commands(plan, step)]
     return lines
-
-
-def _step_lines(plan: Plan, step: Step) -> list[str]:
-    host = plan.member(step.member).host if step.member else step.host
-    return [_on(host, command) for command in _commands(plan, step)]
 
 
 def _on(host: str, command: Line) -> str:

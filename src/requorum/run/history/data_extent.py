@@ -7,7 +7,7 @@ from pathlib import Path
 
 from requorum.errors import RequorumError
 from requorum.etcdfiles.faults import EtcdFileError
-from requorum.evidence.model import DbEvidence, LiveEvidence, LogEvidence, ReplayResult
+from requorum.evidence.model import DbEvidence, LogEvidence, ReplayResult, known
 from requorum.evidence.ranges import count, within
 from requorum.hosts.parallel import parallel_map
 from requorum.hosts.system import files, processes
@@ -124,8 +124,8 @@ def _current(context: Context, member: PlanMember, *, verify: bool) -> Holding:
     host = context.host(member)
     try:
         responds = member_status.answers(host, member.config.endpoint)
-        status = member_status.ask(host, member.config, context.tools(member)) if responds else None
-        served = status if isinstance(status, LiveEvidence) and status.leader else None
+        status = known(member_status.ask(host, member.config, context.tools(member))) if responds else None
+        served = status if status and status.leader else None
         running = served is not None or is_running(context, member)
     except UNREADABLE:
         served, running = None, True
@@ -151,8 +151,8 @@ def _on_disk(
         extent = replace(extent, log=wal, cluster_id=wal.cluster_id, member_id=wal.member_id)
     if not isinstance(db, DbEvidence) or not db.sound:
         return extent
-    extent = replace(extent, db=db, revision=db.revision, tail=replay if isinstance(replay, ReplayResult) else None)
-    return _with_wal(extent, db, wal) if isinstance(wal, LogEvidence) else extent
+    extent = replace(extent, db=db, revision=db.revision, tail=known(replay))
+    return _with_wal(extent, db, extent.log) if extent.log else extent
 
 
 def _with_wal(extent: Holding, db: DbEvidence, log: LogEvidence) -> Holding:

@@ -5,7 +5,6 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 
 from requorum.etcdfiles.raft import identity
-from requorum.evidence.model import DbEvidence
 from requorum.procedures.model import Plan
 from requorum.run.history import data_extent
 from requorum.run.history.data_extent import Holding
@@ -119,7 +118,6 @@ def _restored_revision(context: Context) -> int:
     if plan.bump and builder is not None:
         path = str(context.work(builder) / "source.db")
         with contextlib.suppress(*data_extent.UNREADABLE):
-            db = context.host(builder).call(data_dir.read_snapshot, path, builder.host, in_full=False).db
-            if isinstance(db, DbEvidence) and db.sound:
+            if db := context.host(builder).call(data_dir.read_snapshot, path, builder.host, in_full=False).sound_db:
                 return db.last_revision + plan.bump
     return source_revision(context.journal) + plan.bump

@@ -40,7 +40,7 @@ LEFT_OUT, DISCARDING, SUPERSEDED = "left out", "discarding", "superseded"
 ROOM = 1 << 20
 """Bytes reserved so that a journal can grow even on a full disk. The longest lines are a few kilobytes."""
 R = TypeVar("R")
-_ONE_WAY = ("", FINISHED, ROLLING_BACK, ROLLED_BACK)
+STATE_ORDER = ("", FINISHED, ROLLING_BACK, ROLLED_BACK)
 """The states of a run, in order. A run only moves forward, so if journals disagree, the most advanced state wins."""
 
 
@@ -187,8 +187,8 @@ class Journal:
             self._settle()
         elif event == DISCARDING and isinstance(line.get("writes"), int):
             self.discarded = line["writes"]
-        elif event in _ONE_WAY:
-            self.state = max(self.state, str(event), key=_ONE_WAY.index)
+        elif event in STATE_ORDER:
+            self.state = max(self.state, str(event), key=STATE_ORDER.index)
             self.successor = str(line.get("successor", self.successor))
 
     def _settle(self) -> None:

@@ -30,8 +30,6 @@ from requorum.shellwords import operand, quote
 from requorum.survey.member import binaries
 from requorum.survey.readers import disk_layout
 
-_STATES = ("", journals.FINISHED, journals.ROLLING_BACK, journals.ROLLED_BACK)
-
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Told:
@@ -196,7 +194,7 @@ def known(inventory: Inventory, connections: Connections) -> list[dict[str, Any]
         for name, state in states.items():
             run = runs.setdefault(name, {"run": name, "hosts": [], "state": ""})
             run["hosts"].append(host.name)
-            run["state"] = max(run["state"], state, key=_STATES.index)
+            run["state"] = max(run["state"], state, key=journals.STATE_ORDER.index)
     return [runs[name] for name in sorted(runs)]
 
 
@@ -243,7 +241,7 @@ def state_on(connection: Connection, folder: Path) -> str:
                 if not formats.matches(entry, formats.JOURNAL):
                     return ""
                 event = str(entry.get("event"))
-                state = max(state, event, key=_STATES.index) if event in _STATES else state
+                state = max(state, event, key=journals.STATE_ORDER.index) if event in journals.STATE_ORDER else state
     return state
 
 

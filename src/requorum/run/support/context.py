@@ -1,9 +1,7 @@
 """The context that is passed to every step, and shared operations on a member's files."""
 
 import math
-import time
 from collections.abc import Callable, Mapping
-from concurrent.futures import Future
 from dataclasses import dataclass, field
 from pathlib import Path
 
@@ -12,7 +10,9 @@ from requorum.deployments.config import MemberConfig
 from requorum.errors import RequorumError
 from requorum.etcd.binaries import Binaries
 from requorum.hosts.connection import Connection, Connections
+from requorum.hosts.parallel import Task
 from requorum.hosts.system import files, member_files, processes
+from requorum.polling import attempts
 from requorum.procedures.model import Part, Plan, PlanMember, Step, parts_of, trees_of, work_of
 from requorum.proof.prove import HEALTH_SECONDS, Asked
 from requorum.run.state.journal import Journal
@@ -55,7 +55,7 @@ class Context:
     deadline: float = math.inf
     behind: tuple[str, ...] = ()
     holder: str = ""
-    saving: "list[Future[None]]" = field(default_factory=list)
+    saving: list[Task[None]] = field(default_factory=list)
     read_ahead: list[Ahead] = field(default_factory=list)
     copies: Copies = field(default_factory=Copies)
     waiting: dict[str, float] = field(default_factory=dict)
@@ -114,14 +114,13 @@ class Context:
 
     def _in_container(self, member: PlanMember) -> Binaries:
         """Wait for a member's container to start, and return the binaries inside it. Queries need no copy of them."""
-        deadline = time.monotonic() + HEALTH_SECONDS
-        while not isinstance(
-            container_binaries := binaries.find(self.host(member), member.deployment, member.config), Binaries
-        ):
-            time.sleep(1)
-            if (reason := self.dead(member.config)) or time.monotonic() > deadline:
-                raise RequorumError(f"{member.name} is not running: {reason or 'its container has not started'}")
-        return container_binaries
+        reason = ""
+        for attempt, _ in enumerate(attempts(HEALTH_SECONDS, 1)):
+            if attempt and (reason := self.dead(member.config)):  # give the container a second to appear
+                break
+            if isinstance(result := binaries.find(self.host(member), member.deployment, member.config), Binaries):
+                return result
+        raise RequorumError(f"{member.name} is not running: {reason or 'its container has not started'}")
 
     def dead(self, config: MemberConfig) -> str:
         """Return why a started member is no longer running, or an empty string if it is running.

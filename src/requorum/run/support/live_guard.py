@@ -7,7 +7,7 @@ stop a live cluster, the operator must run ``requorum fence``.
 from collections.abc import Sequence
 
 from requorum.errors import Refused, RequorumError
-from requorum.evidence.model import LiveEvidence, Peer
+from requorum.evidence.model import Peer, known
 from requorum.hosts.connection import Connection, LocalConnection
 from requorum.hosts.parallel import parallel_map
 from requorum.procedures.model import Plan, PlanMember
@@ -105,7 +105,7 @@ def _leads(context: Context, member: PlanMember) -> bool:
             return True
         if not status.answers(host, config.endpoint):
             return False
-        response = status.ask(host, config, context.tools(member))
+        response = known(status.ask(host, config, context.tools(member)))
     except RequorumError:
         return False  # the step itself will report the unreachable host
-    return isinstance(response, LiveEvidence) and bool(response.leader)
+    return bool(response and response.leader)

@@ -3,15 +3,15 @@
 Callers make one change at a time, and first check whether it has already been made.
 """
 
-import time
 from collections.abc import Sequence
 from typing import Any
 
 from requorum import shellwords
 from requorum.errors import RequorumError, Unreachable
 from requorum.etcd import output
-from requorum.evidence.model import LiveEvidence, Peer
+from requorum.evidence.model import Peer, known
 from requorum.hosts.system import commands
+from requorum.polling import attempts
 from requorum.procedures.model import PlanMember
 from requorum.proof import access, prove
 from requorum.run.support.context import Context
@@ -69,8 +69,8 @@ def votes(context: Context) -> bool:
         peer = new_member(context)
     except RequorumError:
         replaced = context.plan.replaced
-        response = status.ask(context.host(replaced), replaced.config, context.tools(replaced))
-        return isinstance(response, LiveEvidence) and not response.learner
+        response = known(status.ask(context.host(replaced), replaced.config, context.tools(replaced)))
+        return response is not None and not response.learner
     return peer is not None and not peer.learner
 
 
@@ -97,15 +97,15 @@ def change(context: Context, *words: str) -> Any:
 
     etcd does that briefly after a start or another change. Raise QuorumLost if the cluster has lost quorum.
     """
-    deadline = time.monotonic() + STEADY_SECONDS
-    while True:
+    for _ in attempts(STEADY_SECONDS, 0.5):
         try:
             return ctl(context, keeping(context), *words)
         except RequorumError as err:
-            if output.UNHEALTHY_CLUSTER not in err.message or time.monotonic() > deadline:
+            if output.UNHEALTHY_CLUSTER not in err.message:
                 raise
+            last_error = err
         gate_quorum(context, keeping(context))
-        time.sleep(0.5)
+    raise last_error
 
 
 def ctl(context: Context, members: Sequence[PlanMember], *words: str) -> Any:

@@ -4,7 +4,6 @@ The history is compacted and the full dbs are defragmented first, which preserve
 enough is the quota raised in the member's configuration.
 """
 
-import time
 from collections.abc import Sequence
 from pathlib import Path
 
@@ -12,6 +11,7 @@ from requorum.deployments import kinds, probes
 from requorum.errors import RequorumError
 from requorum.etcd import output
 from requorum.hosts.system import processes
+from requorum.polling import wait_until
 from requorum.procedures import configuration
 from requorum.procedures.model import PlanMember
 from requorum.proof import alarms, prove
@@ -140,14 +140,11 @@ def _pids(context: Context, member: PlanMember) -> set[int]:
 
 def _wait_for_another(context: Context, member: PlanMember, old_pids: set[int]) -> None:
     """Wait for a supervisor that watches the configuration, such as kubelet, to restart the member."""
-    deadline = time.monotonic() + AGAIN_SECONDS
-    while not (pids := _pids(context, member)) or pids & old_pids:
-        if time.monotonic() > deadline:
-            raise RequorumError(
-                f"{member.name} did not restart with the larger quota within {AGAIN_SECONDS:.0f} s",
-                hint="check the kubelet log, then resume the run",
-            )
-        time.sleep(0.5)
+    if not wait_until(lambda: (pids := _pids(context, member)) and pids.isdisjoint(old_pids), AGAIN_SECONDS, 0.5):
+        raise RequorumError(
+            f"{member.name} did not restart with the larger quota within {AGAIN_SECONDS:.0f} s",
+            hint="check the kubelet log, then resume the run",
+        )
 
 
 def _ctl(member: Asked, *args: str, seconds: float = prove.CALL_SECONDS) -> None:

@@ -15,6 +15,7 @@ from requorum.hosts.connection import Connection
 from requorum.hosts.parallel import call_with_timeout, parallel_map
 from requorum.hosts.system import commands, processes, systemd
 from requorum.kubernetes.kubectl import Kubectl
+from requorum.polling import attempts
 from requorum.procedures.model import Plan, PlanHost, PlanMember
 from requorum.procedures.shutdown import API_SERVERS
 from requorum.proof import prove
@@ -96,14 +97,15 @@ def until(
     A RequorumError from ``probe`` is ignored for ``seconds``. After that, return the result of one final call, or raise
     its error.
     """
-    deadline = time.monotonic() + seconds
-    while True:
+    for remaining in attempts(seconds, min(1.0, seconds / 20)):
+        if not remaining:
+            break
         context.go_on()
-        late = time.monotonic() > deadline
-        with contextlib.suppress(*(() if late else (RequorumError,))):
-            if accept(result := probe()) or late:
+        with contextlib.suppress(RequorumError):
+            if accept(result := probe()):
                 return result
-        time.sleep(min(1.0, seconds / 20))
+    context.go_on()
+    return probe()
 
 
 def kubectl(context: Context) -> Kubectl | None:

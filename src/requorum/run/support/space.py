@@ -1,7 +1,7 @@
 """Refuse a recovery at planning time if a later step would run out of disk space."""
 
 from requorum.errors import RequorumError
-from requorum.evidence.model import DbEvidence, Survey
+from requorum.evidence.model import Survey
 from requorum.hosts.system import files
 from requorum.procedures.model import Plan
 from requorum.run.support import disk_probe, mirrors
@@ -59,9 +59,9 @@ def room_for_copies(survey: Survey, hosts: tuple[str, ...], *, built: int) -> in
 def _source_size(plan: Plan, survey: Survey) -> int:
     """Return the total size in bytes of the pages in the source's base db, or 0 if the source has no db."""
     source = plan.source
-    dbs = [(member.host, member.db) for member in survey.members]
-    dbs += [(snapshot.host, snapshot.db) for snapshot in survey.snapshots]
+    dbs = [(member.host, member.readable_db) for member in survey.members]
+    dbs += [(snapshot.host, snapshot.readable_db) for snapshot in survey.snapshots]
     for host, db in dbs:
-        if source and isinstance(db, DbEvidence) and (host, db.path) == (source.host, source.db):
+        if source and db and (host, db.path) == (source.host, source.db):
             return db.total_size
     return 0

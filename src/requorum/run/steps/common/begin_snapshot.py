@@ -4,16 +4,16 @@ etcd streams a snapshot from a single read transaction, so its contents are fixe
 therefore restart while it is being written.
 """
 
-import time
 from collections.abc import Callable
-from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from pathlib import Path
 
 from requorum.errors import RequorumError
 from requorum.etcdfiles import datadir
+from requorum.hosts.parallel import Task
 from requorum.hosts.system import commands, files
 from requorum.hosts.timeouts import seconds_for
+from requorum.polling import wait_until
 from requorum.procedures.model import Plan
 from requorum.run.support.context import Context
 from requorum.run.support.manual_commands import below, ctl
@@ -47,21 +47,14 @@ def do(context: Context, _: None) -> Begun:
     path, host = path_of(context), context.host(context.plan.speaker)
     if host.call(files.there, path):
         return Begun(path=str(path))
-    pool = ThreadPoolExecutor(max_workers=1)
-    saving = pool.submit(save, context, path)
-    pool.shutdown(wait=False)
-    context.saving.append(saving)
-    deadline = time.monotonic() + BEGIN_SECONDS
-    while not saving.done() and not _begun(context, path):
-        if time.monotonic() > deadline:
-            reasons = [reason for member in context.plan.started if (reason := context.dead(member.config))]
-            raise RequorumError(
-                f"{context.plan.speaker.name} sent no snapshot data within {BEGIN_SECONDS:.0f} s"
-                + "".join(f"; {reason}" for reason in reasons)
-            )
-        time.sleep(0.02)
-    if saving.done():
-        ended(context, saving.result)
+    task = Task(lambda: save(context, path))
+    context.saving.append(task)
+    if not wait_until(lambda: task.wait(0) or _begun(context, path), BEGIN_SECONDS, 0.02):
+        reasons = [reason for member in context.plan.started if (reason := context.dead(member.config))]
+        message = f"{context.plan.speaker.name} sent no snapshot data within {BEGIN_SECONDS:.0f} s"
+        raise RequorumError("; ".join([message, *reasons]))
+    if task.wait(0):
+        ended(context, task.result)
     return Begun(path=str(path))
 
 

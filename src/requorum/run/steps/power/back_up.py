@@ -3,7 +3,7 @@
 from pathlib import Path
 
 from requorum.errors import RequorumError
-from requorum.evidence.model import SHUTDOWN, DbEvidence
+from requorum.evidence.model import SHUTDOWN
 from requorum.hosts.system import files
 from requorum.procedures.model import Plan, PlanMember
 from requorum.procedures.shutdown import SNAPSHOTS_KEPT
@@ -45,8 +45,8 @@ def _everywhere(context: Context) -> Outcome:
     host, path = context.host(owner), context.work(owner) / NAME
     prove.wait_healthy(context.asked_of(owner), context.dead)
     begin_snapshot.save(context, path)
-    db = host.call(data_dir.read_snapshot, str(path), owner.host, in_full=True).db
-    if not isinstance(db, DbEvidence) or not db.sound:
+    db = host.call(data_dir.read_snapshot, str(path), owner.host, in_full=True).sound_db
+    if db is None:
         raise RequorumError(
             f"the snapshot from {owner.name} is damaged", hint=f"run `requorum inspect {quote(path)}` for details"
         )

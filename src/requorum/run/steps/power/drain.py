@@ -1,11 +1,10 @@
 """Drain the workers, then the control plane nodes. If pods remain at the timeout, ask whether to continue."""
 
 import time
-from concurrent.futures import ThreadPoolExecutor
 
 from requorum.abridge import abridged_warnings
 from requorum.errors import RequorumError
-from requorum.hosts.parallel import process_limit
+from requorum.hosts.parallel import parallel_map, process_limit
 from requorum.kubernetes import nodes
 from requorum.kubernetes.kubectl import Kubectl
 from requorum.procedures.model import Plan
@@ -56,8 +55,8 @@ def _all(context: Context) -> Outcome:
     errors: dict[str, str] = {}
     for control_plane in (False, True):
         names = [node.name for node in ready if node.control_plane == control_plane]
-        with ThreadPoolExecutor(process_limit(AT_ONCE)) as pool:
-            errors.update(zip(names, pool.map(lambda name: _one(context, kubectl, name, deadline), names), strict=True))
+        results = parallel_map(lambda name: _one(context, kubectl, name, deadline), names, limit=process_limit(AT_ONCE))
+        errors.update(zip(names, results, strict=True))
     result = Outcome(
         done=tuple(name for name, error in errors.items() if not error),
         left=tuple(name for name, error in errors.items() if error),

@@ -4,7 +4,8 @@ import time
 from dataclasses import dataclass
 
 from requorum.errors import RequorumError, StoppedMidway
-from requorum.evidence.model import LiveEvidence
+from requorum.evidence.model import known
+from requorum.polling import attempts
 from requorum.procedures.model import Plan
 from requorum.run.support import member_api
 from requorum.run.support.context import Context
@@ -15,6 +16,7 @@ from requorum.survey.member import status as member_status
 from requorum.survey.member.endpoint import Denied
 
 CATCH_UP_SECONDS = 3600.0
+START_GRACE_SECONDS = 5.0
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -33,36 +35,31 @@ def by_hand(plan: Plan, _: None) -> tuple[Line, ...]:
 def do(context: Context, _: None) -> Promoted:
     """Promote the learner, retrying until it has caught up with the leader. Raise QuorumLost if quorum is lost."""
     learner = context.plan.replaced
-    deadline = time.monotonic() + CATCH_UP_SECONDS
-    grace = time.monotonic() + 5
     started_at = time.monotonic()
-    while True:
+    for _attempt in attempts(CATCH_UP_SECONDS, 0.2):
         context.go_on()
         try:
-            peer = member_api.new_member(context)
-            if peer is None or not peer.learner:
-                break
-            if learner.role == "left out":
-                raise StoppedMidway(
-                    f"{learner.name} was excluded from the run and is not a voter yet",
-                    changed="the other members are serving; the old data is kept",
-                    hint=f"run `requorum rollback {context.plan.run}` to remove the new member from the cluster",
-                )
-            member_api.change(context, "member", "promote", f"{peer.id:x}")
-            continue
+            while (peer := member_api.new_member(context)) and peer.learner:
+                if learner.role == "left out":
+                    raise StoppedMidway(
+                        f"{learner.name} was excluded from the run and is not a voter yet",
+                        changed="the other members are serving; the old data is kept",
+                        hint=f"run `requorum rollback {context.plan.run}` to remove the new member from the cluster",
+                    )
+                member_api.change(context, "member", "promote", f"{peer.id:x}")
+            break
         except (member_api.QuorumLost, StoppedMidway, Denied):
             raise
         except RequorumError as err:
             reason = err.message
-        if time.monotonic() > grace and (down_reason := context.dead(learner.config)):
+        if time.monotonic() > started_at + START_GRACE_SECONDS and (down_reason := context.dead(learner.config)):
             raise RequorumError(
                 f"{learner.name} is not running: {down_reason}",
                 hint="check the member's server log, then resume the run",
             )
-        if time.monotonic() > deadline:
-            raise RequorumError(f"{learner.name} has not caught up after {CATCH_UP_SECONDS:.0f} s: {reason}")
         _tell(context)
-        time.sleep(0.2)
+    else:
+        raise RequorumError(f"{learner.name} has not caught up after {CATCH_UP_SECONDS:.0f} s: {reason}")
     if peer is None:
         raise RequorumError(
             f"{learner.name} is no longer a member: it was removed outside this run",
@@ -76,8 +73,8 @@ def _tell(context: Context) -> None:
     learner = context.plan.replaced
     applied = []
     for member in (learner, context.plan.speaker):
-        status = member_status.ask(context.host(member), member.config, context.tools(member))
-        if not isinstance(status, LiveEvidence):
+        status = known(member_status.ask(context.host(member), member.config, context.tools(member)))
+        if status is None:
             return
         applied.append(status.applied_index)
     context.caught_up(learner.name, *applied)

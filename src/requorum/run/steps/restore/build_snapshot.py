@@ -2,7 +2,6 @@
 
 import os
 from collections.abc import Iterator
-from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, replace
 from pathlib import Path
 
@@ -13,6 +12,7 @@ from requorum.etcdfiles.wal import waldir
 from requorum.evidence.model import WalSlice
 from requorum.hosts import transfer
 from requorum.hosts.connection import LocalConnection
+from requorum.hosts.parallel import in_background
 from requorum.hosts.system import files
 from requorum.procedures.model import Plan, PlanMember, work_of
 from requorum.run.support import mirrors
@@ -94,10 +94,8 @@ def do(context: Context, member: PlanMember) -> BuiltSource:
         digest = connection.call(files.sha256_of, Path(source.db))
         transfer.copy(connection, source.db, [(host, str(copied_db))], digest, context.moved)
         recipe = replace(recipe, db=str(copied_db))
-    with ThreadPoolExecutor(max_workers=1) as pool:
-        reading = pool.submit(
-            audit.read_ahead, [db for db in witnesses(context) if db.host is not host], source.revision
-        )
+    other_dbs = [db for db in witnesses(context) if db.host is not host]
+    with in_background(lambda: audit.read_ahead(other_dbs, source.revision)) as reading:
         try:
             snapshot = _build(context, member, recipe)
         finally:

@@ -8,7 +8,6 @@ therefore create theirs from an empty db and receive the restored db afterward. 
 half the writes and half the disk space.
 """
 
-from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field
 from pathlib import Path
 
@@ -16,6 +15,7 @@ from requorum.errors import Refused, RequorumError
 from requorum.etcdfiles.faults import EtcdFileError
 from requorum.etcdfiles.mvcc import emptydb
 from requorum.hosts.connection import Connection
+from requorum.hosts.parallel import in_background
 from requorum.hosts.system import commands, files, mounts
 from requorum.hosts.timeouts import seconds_for
 from requorum.procedures.model import Plan, PlanMember, parts_of, snap_work_of, trees_of, work_of
@@ -105,17 +105,15 @@ def do(context: Context, member: PlanMember) -> Restored:
     argv = command(context.tools(member).etcdutl, context.plan, member)
     limit = seconds_for(build_snapshot.built(context).size if is_builder else 0)
     source = context.work(member) / "source.db"
-    with ThreadPoolExecutor(max_workers=2) as pool:
-        auditing = pool.submit(_audited, context, member, source) if is_builder else None
+    with in_background(lambda: _audited(context, member, source) if is_builder else Restored().audit) as auditing:
         try:
             host.call(commands.run, argv, seconds=limit, cwd=str(context.work(member)))
         except commands.ProgramError as err:
             raise RequorumError(
                 f"{member.name}: the snapshot could not be restored: {err}", hint=f"the command was: {err.command}"
             ) from err
-        comparing = pool.submit(_compared, context, member) if is_builder else None
-        audited = auditing.result() if auditing is not None else Restored().audit
-        digest = comparing.result() if comparing is not None else ""
+        with in_background(lambda: _compared(context, member) if is_builder else "") as comparing:
+            audited, digest = auditing.result(), comparing.result()
     host.call(files.remove_made, empty)
     own(context, member)
     return Restored(sha256=digest, snap=_snap(context, member), audit=audited)
@@ -137,12 +135,10 @@ def _audited(context: Context, member: PlanMember, built: Path) -> Audit:
     plan, member_dbs = context.plan, build_snapshot.witnesses(context)
     host = _reader(context, member, built)
     base_dbs = [db for db in member_dbs if db.host is host and host.call(data_dir.grown_from, str(built), db.path)]
-    with ThreadPoolExecutor(max_workers=1) as pool:
-        reading = None if base_dbs else pool.submit(host.call, build.read, built)
+    with in_background(lambda: None if base_dbs else host.call(build.read, built)) as reading:
         prefetched = next(iter(context.read_ahead), None)  # a resumed run has none
         audited = audit.audit(audit.Db(name="source", host=host, path=str(built)), member_dbs, base_dbs, prefetched)
-        if reading is not None:
-            reading.result()
+        reading.result()
     if audited.differ and not plan.named:
         raise Refused(
             f"the snapshot built from {context.source.id} lacks data that is on other disks: "
@@ -187,8 +183,7 @@ def _compared(context: Context, member: PlanMember) -> str:
     host, db = context.host(member), restored_db(context, member)
     snapshot = str(context.work(member) / "source.db")
     try:
-        with ThreadPoolExecutor(max_workers=1) as pool:
-            digest = pool.submit(host.call, files.sha256_of, db)
+        with in_background(lambda: host.call(files.sha256_of, db)) as digest:
             reader = _reader(context, member, db, Path(snapshot))
             fault = reader.call(data_dir.fault_of_restored, str(db), snapshot, bump=context.plan.bump)
             sha256 = digest.result()
