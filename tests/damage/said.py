@@ -46,7 +46,7 @@ class Ended:
 def load_modules() -> None:
     """Import every command once: each is then run in a fork, without a second of imports."""
     for module in _MODULES:
-        importlib.import_module(f"requorum.cli.{module}")
+        importlib.import_module(f"requorum.cli.commands.{module}")
     for module in operations.MODULES:
         getattr(operations, module)
     for module in (
