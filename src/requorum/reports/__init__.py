@@ -1,1 +1,1 @@
-"""What a command answers: every JSON schema that is not a survey's, a verdict's, a plan's or a check's own is a type here."""
+"""The report types that commands return and print as JSON. Surveys, verdicts, plans and checks are defined elsewhere."""

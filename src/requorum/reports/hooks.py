@@ -1,4 +1,4 @@
-"""What became of the after-recovery hooks of a run."""
+"""The results of a run's after-recovery hooks."""
 
 from dataclasses import dataclass
 from typing import Literal
@@ -10,9 +10,12 @@ HookState = Literal["succeeded", "succeeded-earlier", "failed", "timed-out", "in
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class HookResult:
-    """One hook. ``host`` is where it ran, or its ``run_on`` if it did not. ``status`` is its exit status, if it exited.
+    """The result of one hook.
 
-    The output may contain secrets, so a report only has the path of ``output_file``, which is on the operator's machine.
+    - ``host``: the host that the hook ran on, or its ``run_on`` setting if it did not run
+    - ``status``: the exit status, or None if the hook did not exit
+    - ``output_file``: a file on the operator's machine; the output is kept out of the report because it may contain
+      secrets
     """
 
     name: str
@@ -25,7 +28,7 @@ class HookResult:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Hooks:
-    """The answer of ``requorum hooks``."""
+    """The report of ``requorum hooks``."""
 
     schema: str = "requorum/Hooks/v1"
     run: str

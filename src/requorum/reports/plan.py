@@ -1,4 +1,4 @@
-"""What ``requorum plan`` answers for people; for programs it is the plan alone."""
+"""The result of ``requorum plan``. The JSON output contains only the plan."""
 
 from dataclasses import dataclass
 
@@ -9,7 +9,7 @@ from requorum.verdict.model import Verdict
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Planned:
-    """A plan with the survey and the verdict that it was made from."""
+    """A plan, together with the survey and verdict that it is based on."""
 
     survey: Survey
     verdict: Verdict

@@ -1,4 +1,4 @@
-"""The answers of ``shutdown``, ``startup`` and ``maintain``."""
+"""The reports of the ``shutdown``, ``startup`` and ``maintain`` commands."""
 
 from dataclasses import dataclass
 
@@ -12,10 +12,14 @@ from requorum.reports.runs import PartLeft, Recovery
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Shutdown:
-    """How far a shutdown came. ``certificate`` is None where it did not come so far; ``already``: an earlier one had done it.
+    """The result of a shutdown.
 
-    Of the hosts, those in ``safe`` may be switched off, in this order; ``off`` were told to, and have stopped answering; ``last``
-    is the one that requorum runs on, and goes in some seconds; on those that are ``left`` something may still run.
+    - ``certificate``: the shutdown record, or None if the shutdown ended before writing it
+    - ``already``: whether the cluster was already shut down
+    - ``safe``: the hosts that can now be powered off, in order
+    - ``off``: the hosts that were asked to power off and have stopped responding
+    - ``last``: the host running requorum, if it will power off in a few seconds
+    - ``left``: the hosts on which services may still be running
     """
 
     schema: str = "requorum/Shutdown/v1"
@@ -35,9 +39,14 @@ class Shutdown:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Startup:
-    """What a startup ``found``, and brought back. ``as_certified``: the members answer with the hash that the
-    ``certificate`` has. ``recovery`` is the start as is that came first, where no certificate covered the disks.
-    ``proof`` is None where the members want a password."""
+    """The result of a startup.
+
+    - ``found``: a description of the cluster's state before the startup
+    - ``certificate``: the shutdown record, if any
+    - ``as_certified``: whether the members report the hash that is in the shutdown record
+    - ``proof``: the verification result, or None if the members require a password
+    - ``recovery``: the start-as-is recovery that ran first, if no shutdown record covered the disks
+    """
 
     schema: str = "requorum/Startup/v1"
     run: str
@@ -57,7 +66,7 @@ class Startup:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class DbSize:
-    """A member's db file, how much of it is ``in_use``, and its quota, in bytes."""
+    """The file size, space in use, and quota of a member's db, in bytes."""
 
     member: str
     leader: bool
@@ -68,7 +77,10 @@ class DbSize:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Measured:
-    """One ``action`` and its effect in bytes: on what is in use for a compaction, on the file for a defragmentation."""
+    """The result of one maintenance action.
+
+    ``before`` and ``after`` are in bytes: the space in use for a compaction, or the file size for a defragmentation.
+    """
 
     action: str
     before: int
@@ -78,9 +90,13 @@ class Measured:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Maintenance:
-    """The dbs, what filled them (largest first) and the ``alarms`` before; what was ``done``; the alarms that are left.
+    """The report of ``requorum maintain``.
 
-    ``known_faults`` are the defragmentation bugs of the members' etcd versions. They do not change the exit code.
+    - ``dbs``, ``usage``, ``alarms``: the db sizes, space usage (largest first) and alarms before maintenance
+    - ``snapshot``: the ``HOST:PATH`` of the snapshot saved beforehand, if any
+    - ``done``: the completed actions
+    - ``alarms_left``: the alarms that are still active
+    - ``known_faults``: the defragmentation bugs in the members' etcd versions, which do not affect the exit code
     """
 
     schema: str = "requorum/Maintenance/v1"

@@ -1,4 +1,4 @@
-"""What ``requorum check --ready`` answers, and keeps in the state folder."""
+"""The report that ``requorum check --ready`` prints and saves in the state directory."""
 
 from dataclasses import dataclass
 
@@ -10,7 +10,11 @@ from requorum.verdict.model import Finding
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ReadyHost:
-    """A host: what was tried there and ``passed``, and ``facts`` for the day when it cannot be asked, by what each is called."""
+    """The readiness of one host.
+
+    - ``passed``: the names of the checks that passed
+    - ``facts``: configuration details by label, for reference when the host is down
+    """
 
     name: str
     passed: tuple[str, ...]
@@ -19,10 +23,12 @@ class ReadyHost:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Ready:
-    """Whether a recovery could be carried out from this machine, ``at`` a time (UTC).
+    """A report on whether this machine could recover the cluster.
 
-    ``seconds`` is an estimate of it, 0 where there is none; ``losses`` say what each kind of disaster would cost now.
-    ``runbook`` is the recovery without requorum; empty unless every member is known well enough.
+    - ``at``, ``by``: when the check ran (UTC), and who ran it
+    - ``seconds``: the estimated duration of a recovery, or 0 if unknown
+    - ``losses``: the data that would be lost if each kind of disaster happened now
+    - ``runbook``: instructions for recovering without requorum; empty if any member's setup is unknown
     """
 
     schema: str = "requorum/Ready/v1"

@@ -1,4 +1,4 @@
-"""What ``requorum rebuild`` answers."""
+"""The report of ``requorum rebuild``."""
 
 from dataclasses import dataclass
 
@@ -11,7 +11,10 @@ from requorum.workbench.build import Built
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Rebuild:
-    """A snapshot that was built, what it was built from, and what makes its loss uncertain."""
+    """A rebuilt snapshot, with its source and any warnings about data loss.
+
+    ``proof`` is the reasoning behind the reported loss, and ``audit`` compares the snapshot with the members' dbs.
+    """
 
     schema: str = "requorum/Rebuild/v1"
     snapshot: Built
@@ -24,7 +27,7 @@ class Rebuild:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Rebuilt:
-    """The report, and what it was judged by."""
+    """A rebuild report, together with the survey and verdict (``judged``) that it is based on."""
 
     judged: SurveyAndVerdict
     report: Rebuild

@@ -1,5 +1,4 @@
-"""What comes of a run: the answers of ``recover``, ``resume``, ``member replace``, ``rollback``, ``runs``, ``cleanup`` and
-``fence``."""
+"""The reports of ``recover``, ``resume``, ``member replace``, ``rollback``, ``runs``, ``cleanup`` and ``fence``."""
 
 from dataclasses import dataclass
 
@@ -25,7 +24,7 @@ class LeftFenced:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Snapshot:
-    """A snapshot file that a run saved on a host; ``size`` in bytes."""
+    """A snapshot file that a run saved on a host. ``size`` is in bytes."""
 
     host: str
     path: str
@@ -34,12 +33,18 @@ class Snapshot:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Recovery:
-    """How a run ended. ``verdict`` is the plan's kind; ``source`` the id of what was rebuilt from, empty for none.
+    """The result of a recovery or a member replacement.
 
-    ``predicted_lost_max`` is None where the loss cannot be known; ``weaker`` what the last look at the disks promised less
-    than the operator had agreed to. ``warnings`` are all that there are, those of the proof as well. ``removed`` names a
-    member that was removed without a successor. ``rolled_back_writes`` stay out of service, in addition to
-    ``predicted_lost_max``.
+    - ``verdict``: the kind of plan that was executed
+    - ``source``: the ID of the source that the cluster was rebuilt from, if any
+    - ``predicted_lost_max``: the maximum number of lost writes, or None if it cannot be determined
+    - ``bump``: the amount added to the revision
+    - ``unproven``: why the loss is not proven; empty if it is proven
+    - ``weaker``: the guarantees that the re-survey found to be weaker than in the confirmed plan
+    - ``proof``: the result of verifying the running cluster
+    - ``warnings``: all warnings, including those from the verification
+    - ``removed``: the member that was removed without a replacement, if any
+    - ``rolled_back_writes``: writes that remain set aside by earlier rollbacks, in addition to ``predicted_lost_max``
     """
 
     schema: str = "requorum/Recovery/v1"
@@ -63,7 +68,7 @@ class Recovery:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class PartLeft:
-    """A host on which a run could not be taken back to its end, and why."""
+    """A host on which an operation could not be completed, and the reason."""
 
     host: str
     why: str
@@ -71,17 +76,19 @@ class PartLeft:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Rollback:
-    """How many steps were undone, and how many writes accepted since the recovery went out of service. What is ``left`` is done
-    by the same command later.
+    """The result of a rollback.
 
-    ``removed`` names a member whose removal had begun, which nothing undoes. ``set_aside`` is where the data that was in service
-    is now. ``bring_back`` is the command that recovers from it, or empty if it holds no writes. If ``writes_exact`` is false,
-    ``set_aside_writes`` is an estimate, and 0 means unknown. ``running`` and ``stopped`` are the members with and without an etcd
-    process at the end; nothing checks their health. ``fenced_by_hand`` are the members that have the fence again which
-    ``requorum fence`` had set before the run.
-
-    ``held`` are members that stay fenced, because one on a host that is ``left`` could start with the newer data and join them.
-    ``go_on`` is the command that recovers them without that host, or empty if they are too few.
+    - ``undone``: the number of steps that were undone
+    - ``set_aside_writes``: the number of writes made since the recovery that were taken out of service
+    - ``writes_exact``: if false, ``set_aside_writes`` is an estimate, and 0 means unknown
+    - ``left``: the hosts that are not fully rolled back; rerun the rollback to finish them
+    - ``removed``: the member whose removal had started, which cannot be undone
+    - ``set_aside``: the locations of the data that was taken out of service
+    - ``bring_back``: the command that restores the set-aside data; empty if that data has no new writes
+    - ``running``, ``stopped``: the members with and without an etcd process at the end; their health is not checked
+    - ``fenced_by_hand``: the members whose manual fence from before the run is back in place
+    - ``held``: the members that stay fenced because a member in ``left`` could start with newer data and join them
+    - ``go_on``: the command that recovers the ``held`` members on their own; empty if there are too few
     """
 
     schema: str = "requorum/Rollback/v1"
@@ -99,12 +106,12 @@ class Rollback:
     held: tuple[str, ...] = ()
     go_on: str = ""
     restart_clients: bool = False
-    """Whether clients may hold authentication tokens that the old data does not know."""
+    """Whether clients may hold authentication tokens that are not valid for the old data."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Refusal:
-    """An error as part of a report."""
+    """An error in serializable form, for inclusion in a report."""
 
     code: ErrorCode
     exit_code: int
@@ -113,21 +120,24 @@ class Refusal:
 
     @staticmethod
     def of(err: RequorumError | OSError) -> "Refusal":
-        """Return the record of an error."""
+        """Create a Refusal from an exception."""
         error = err if isinstance(err, RequorumError) else RequorumError(str(err))
         return Refusal(code=error.code, exit_code=error.exit_code, message=error.message, hint=error.hint)
 
     def error(self) -> RequorumError:
-        """Return an error with the same code, exit code and text."""
+        """Convert this refusal back to an exception with the same code, message and hint."""
         kind = {kind.exit_code: kind for kind in (UsageError, Refused, Locked)}.get(self.exit_code, RequorumError)
         return kind(self.message, hint=self.hint, changed="nothing was changed", code=self.code)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RollbackPreview:
-    """What a rollback would do. ``cluster`` is the cluster's current name; the hosts in ``left`` would be skipped.
+    """The result of a rollback dry run.
 
-    ``set_aside_writes`` would go out of service: -1 if unknown, and None if the ``refusal`` comes before they are counted.
+    - ``cluster``: the cluster's current name
+    - ``set_aside_writes``: the writes that would be taken out of service; -1 if unknown, None if refused before
+      counting
+    - ``left``: the hosts that would be skipped
     """
 
     schema: str = "requorum/RollbackPreview/v1"
@@ -143,11 +153,13 @@ class RollbackPreview:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Cleaned:
-    """A run that was cleaned up. ``rolled_back``: the data that it had restored was deleted, not the old data.
+    """The result of cleaning up one run.
 
-    ``kept`` is what neither etcd nor requorum made, as HOST: PATH. Nothing was deleted on the hosts in ``left``. ``newer`` is
-    deleted data that the cluster may lack. ``only_on`` are the hosts that had missed an earlier cleanup of the run, if only their
-    files were left.
+    - ``rolled_back``: whether the run had been rolled back, so its restored data was deleted instead of the old data
+    - ``kept``: the files that were preserved because neither etcd nor requorum created them, as ``HOST: PATH``
+    - ``left``: the hosts that were skipped
+    - ``newer``: the deleted data that may be missing from the cluster
+    - ``only_on``: the hosts that had missed an earlier cleanup of the run, if only their files remained
     """
 
     schema: str = "requorum/Cleaned/v1"
@@ -169,7 +181,7 @@ class NotCleaned:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Cleanup:
-    """The cleanup of many runs. ``cluster`` is the cluster's current name; the runs in ``too_new`` were not selected."""
+    """The result of a bulk cleanup. ``cluster`` is the current name, and ``too_new`` lists the runs excluded by age."""
 
     schema: str = "requorum/Cleanup/v1"
     cluster: str
@@ -180,14 +192,18 @@ class Cleanup:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RunRow:
-    """A run that was begun on this machine: how many of its steps are done and undone, and when it last wrote (UTC); the hosts on
-    which a rollback has ``left`` its part.
+    """A summary of a run that was started on this machine. All times are UTC.
 
-    ``by`` are all who worked on it, as ``user@machine``, first the one who ``began`` it. ``plan_sha256`` is that of its
-    plan.json. ``seconds`` go from its beginning to its first end; None before. ``loss`` is in words what ``predicted_lost_max``
-    and ``unproven`` say. ``cleaned_up`` (UTC) and ``cleaned_by`` are empty while its old data is kept.
-    ``set_aside_writes`` were accepted since, and taken out of service by a rollback from here; -1 where no member told.
-    ``rolled_back_writes`` were set aside by rollbacks of earlier runs, and this run did not bring them back.
+    - ``done``, ``undone``, ``steps``: the numbers of completed, undone and total steps
+    - ``began``, ``last_sign``: the times of the run's start and its last journal entry
+    - ``left``: the hosts on which a rollback is incomplete
+    - ``by``: everyone who worked on the run, as ``user@machine``, beginning with the user who started it
+    - ``plan_sha256``: the checksum of the run's plan.json
+    - ``loss``: ``predicted_lost_max`` and ``unproven`` as readable text
+    - ``seconds``: the duration until the run first ended, or None if it has not ended
+    - ``set_aside_writes``: the writes that a rollback from this machine took out of service, or -1 if unknown
+    - ``cleaned_up``, ``cleaned_by``: the time and user of the cleanup; empty while the old data is still kept
+    - ``rolled_back_writes``: writes that rollbacks of earlier runs set aside and this run did not restore
     """
 
     run: str
@@ -215,7 +231,7 @@ class RunRow:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RunOnHosts:
-    """A run that hosts know; ``state`` is empty while it has neither ended nor been taken back."""
+    """A run that is recorded on the hosts. ``state`` is empty until the run finishes or a rollback starts."""
 
     run: str
     hosts: tuple[str, ...]
@@ -224,8 +240,12 @@ class RunOnHosts:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Runs:
-    """All runs, oldest first; ``unreadable`` says what lies among them and cannot be read. ``not_asked`` says which hosts
-    may know more runs, and why they were not asked."""
+    """The report of ``requorum runs``.
+
+    - ``runs``: the runs recorded on this machine, oldest first
+    - ``unreadable``: an error message for each run that could not be read
+    - ``not_asked``: the hosts that could not be queried and may have more runs, with the reasons
+    """
 
     schema: str = "requorum/Runs/v1"
     runs: tuple[RunRow, ...]
@@ -236,10 +256,13 @@ class Runs:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class FenceRow:
-    """What became of one host.
+    """The result of setting or lifting the fences on one host. ``what`` describes the outcome.
 
-    If a lift had to keep etcd fenced, ``ok`` is false, ``kept_by`` is the run whose fence that is, ``released`` is what the
-    lift removed all the same, and ``command`` brings the member back.
+    If etcd had to stay fenced, ``ok`` is false and these fields are set:
+
+    - ``kept_by``: the run that owns the fence
+    - ``released``: the services and locks that were released anyway
+    - ``command``: the command that puts the member back in service
     """
 
     host: str
@@ -252,7 +275,7 @@ class FenceRow:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Fences:
-    """What became of every host; ``lifted``: fences were taken away, not put up."""
+    """The report of ``requorum fence``. ``lifted`` is true if the fences were lifted rather than set."""
 
     schema: str = "requorum/Fence/v1"
     lifted: bool
@@ -260,5 +283,5 @@ class Fences:
 
     @property
     def failed(self) -> tuple[FenceRow, ...]:
-        """The hosts on which it did not work."""
+        """The results for the hosts on which the operation failed."""
         return tuple(row for row in self.hosts if not row.ok)

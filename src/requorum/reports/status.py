@@ -1,4 +1,4 @@
-"""The answer of ``status``: everything that requorum has left on the hosts."""
+"""The report of ``requorum status``, which lists everything that requorum has left on the hosts."""
 
 from dataclasses import dataclass
 from typing import Literal
@@ -10,11 +10,15 @@ ItemKind = Literal["unfinished-run", "fence", "lock", "hook", "image-pin", "set-
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Item:
-    """One thing that was left. ``host`` is empty for an unfinished run and for hooks, and ``run`` for a file of no run.
+    """One thing that requorum has left behind, such as a fence, a lock or set-aside data.
 
-    ``live``: the run is still at work, so there is nothing to clear. ``command`` clears the item; it is a command of requorum's,
-    or one to run as root on ``host``. ``age_seconds`` counts from the start of the run, and ``size`` is in bytes; each is None
-    where it is unknown or does not apply.
+    - ``host``: empty for an unfinished run and for hooks
+    - ``run``: the run that owns the item, if any
+    - ``what``: a description of the item
+    - ``age_seconds``, ``size``: the time since the run started, and the size in bytes; None if unknown or not
+      applicable
+    - ``command``: a requorum command that clears the item, or a shell command to run as root on ``host``
+    - ``live``: whether the run is still in progress, in which case there is nothing to clear
     """
 
     kind: ItemKind
@@ -30,7 +34,7 @@ class Item:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Status:
-    """The items, the most urgent first. ``unreachable`` are the hosts that could not be read, or only in part."""
+    """The items left on a cluster's hosts, most urgent first. ``unreachable`` lists the hosts that were not fully read."""
 
     schema: str = "requorum/Status/v1"
     cluster: str

@@ -1,4 +1,4 @@
-"""What ``requorum survey`` answers, and what is kept beside a run's journal."""
+"""The report of ``requorum survey``, which is also saved next to each run's journal."""
 
 from dataclasses import dataclass
 
@@ -8,7 +8,7 @@ from requorum.verdict.model import Verdict
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SurveyAndVerdict:
-    """What was seen, and what follows from it."""
+    """A survey of a cluster, together with the verdict derived from it."""
 
     schema: str = "requorum/SurveyAndVerdict/v1"
     survey: Survey
