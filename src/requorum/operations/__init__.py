@@ -1,14 +1,23 @@
-"""Each command's whole course, readable from top to bottom in one module: values in, a report out. The public Python API.
+"""The public Python API. Each command is a function that takes plain values and returns a report.
 
-Asking and telling are handed in (:class:`requorum.operations.operator.Operator`); no terminal is known here. What goes wrong
-is a :class:`requorum.errors.RequorumError`, which says what happened where, what was changed, and what to do next::
+These parameters mean the same in every module:
 
-    from requorum import operations
+- ``at``: a ``HostSelection``, which specifies the hosts and how to connect to them
+- ``world``: a ``ClusterAccess``, which holds a cluster's inventory and connections
+- ``operator``: an ``Operator``, which handles confirmations and progress, so no terminal is needed
+- ``judged``: a survey together with its verdict
+- ``run``: the ID of a run
+- ``powered_off``: hosts or members that are known to be powered off
 
-    with operations.hosts.opened(operations.hosts.Where(hosts="node1,node2,node3")) as world:
-        judged = operations.survey.judged(operations.survey.survey_hosts(world, in_full=True))
-        print(judged.verdict.kind, judged.verdict.summary)
-        print(operations.plan.plan_recovery(world).plan.summary)
+Failures raise :class:`requorum.errors.RequorumError`, which reports what failed, what was changed, and what to do next.
+For example, to survey a cluster and plan its recovery::
+
+    from requorum.operations import hosts, plan, survey
+
+    with hosts.open_cluster(hosts.HostSelection(hosts="node1,node2,node3")) as access:
+        verdict = survey.assess(survey.survey_hosts(access, in_full=True)).verdict
+        print(verdict.kind, verdict.summary)
+        print(plan.plan_recovery(access).plan.summary)
 """
 
 import importlib
@@ -55,7 +64,7 @@ MODULES = (
 
 
 def __getattr__(name: str) -> ModuleType:
-    """Import a module when it is first asked for: a first answer should not wait for what it does not need."""
+    """Import a submodule on first use, to keep startup fast."""
     if name not in MODULES and f"operations.{name}" not in ALIASES:
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
     return importlib.import_module(f"{__name__}.{name}")

@@ -1,7 +1,7 @@
 """Run the inventory's after-recovery hooks, in order, once a recovery or a startup has finished.
 
-Hooks are not steps of the run. By the time they start, the run is journaled as finished and has released its fences, locks
-and connections, so whatever happens here is only a warning. Commands always come from the operator's inventory.
+Hooks are not steps of the run. They start after the run has finished and released its fences, locks and connections, so
+a failed hook only causes a warning. Hook commands always come from the operator's inventory.
 """
 
 import contextlib
@@ -36,17 +36,18 @@ from requorum.warning_codes import WarningCode
 
 R = TypeVar("R", Recovery, Startup)
 READY_SECONDS = 120.0
-"""How long hooks wait for the API servers after a run."""
+"""Maximum time to wait for the API servers before running hooks."""
 _ALREADY_WAITED: tuple[WarningCode, ...] = ("apiserver-not-ready", "service-held")
 _CODES: dict[HookState, WarningCode] = {"timed-out": "hook-timed-out", "not-run": "hook-not-run"}
 _ROW_KIND = cast("StepKind", "hook")
-"""Progress shows a hook like a step. It is deliberately no StepKind, so no plan can contain one."""
+"""The step kind used to display a hook's progress. It is not a valid StepKind, so a plan can never contain a hook."""
 
 
 def finish(report: R, at: HostSelection, operator: Operator, *, planned_now: bool = False) -> R:
-    """Run the hooks of the run in ``report``, and add their results and warnings to it. Raises no RequorumError.
+    """Run the hooks of a finished run, and return ``report`` with their results. Failures become warnings.
 
-    ``planned_now``: this process made the plan from the inventory, so a plan without hooks means that there are none.
+    Set ``planned_now`` if this process created the plan from the inventory. If that plan has no hooks, the inventory is
+    not read again.
     """
     expected, inventory = True, None
     try:
@@ -57,29 +58,32 @@ def finish(report: R, at: HostSelection, operator: Operator, *, planned_now: boo
         inventory = inventory_of(plan, at)
         if not inventory.after_recovery.hooks:
             if hooks_origin.recall(plan.run):
-                raise UsageError(f"{inventory.path} no longer lists any")
+                raise UsageError(f"{inventory.path} no longer lists any hooks")
             if expected:
-                at.tell(f"note: the plan lists hooks and {inventory.path} does not, so none are run")
+                at.tell(f"note: skipping the plan's hooks because {inventory.path} does not list any")
             return report
         waited = plan.power.etcd_only or any(reason.code in _ALREADY_WAITED for reason in reasons_of(report))
-        gone = (*plan.powered_off, *journals.load(report.run).left_out)
-        done = run(plan, inventory, at, operator, need_all=True, wait=0 if waited else READY_SECONDS, without=gone)
+        excluded = (*plan.powered_off, *journals.load(report.run).left_out)
+        hooks_report = run(
+            plan, inventory, at, operator, need_all=True, wait=0 if waited else READY_SECONDS, without=excluded
+        )
     except (RequorumError, OSError, KeyboardInterrupt) as err:
         if inventory is None and not expected:
             return report
-        why = str(err) or "interrupted"
+        cause = str(err) or "interrupted"
         return add_warnings(
-            report, _unfinished(report.run, at, why, needs_inventory=not hooks_origin.recall(report.run))
+            report, _unfinished(report.run, at, cause, needs_inventory=not hooks_origin.recall(report.run))
         )
-    return add_warnings(replace(report, hooks=done.hooks), *reasons_of(done))
+    return add_warnings(replace(report, hooks=hooks_report.hooks), *reasons_of(hooks_report))
 
 
 def finish_all(
     reports: Iterable[R], at: HostSelection, operator: Operator, worlds: Sequence[ClusterAccess] = ()
 ) -> Iterator[R]:
-    """Do :func:`finish` for runs that were planned now, once all of them have ended: their clusters share the API servers.
+    """Yield each report with its hook results. The runs must have been planned by this process.
 
-    The connections of ``worlds`` are closed first.
+    Hooks start only after all the runs have ended, because the clusters share the API servers. The connections in
+    ``worlds`` are closed first.
     """
     waiting: list[R] = []
     try:
@@ -93,14 +97,14 @@ def finish_all(
             warning = _unfinished(report.run, at, "another cluster's run did not finish")
             yield add_warnings(report, warning) if _plans_hooks(report.run) else report
         raise
-    for world in worlds if waiting else ():
-        _disconnect(world.connections)
+    for access in worlds if waiting else ():
+        _disconnect(access.connections)
     for report in waiting:
         yield finish(report, replace(at, cluster="", typed=False), operator, planned_now=True)
 
 
 def _disconnect(connections: Connections) -> None:
-    """Close connections until their next use. A requorum that a hook starts would otherwise wait for them to end."""
+    """Close the connections until their next use, so that they cannot block a hook that runs requorum."""
     for name in connections.names():
         connections[name].close()
 
@@ -113,38 +117,39 @@ def _plans_hooks(run: str) -> bool:
 
 
 def inventory_of(plan: Plan, at: HostSelection) -> Inventory:
-    """Open the inventory with a run's hooks: the one typed with -i, else the one remembered for the run, else the default.
+    """Load the inventory that defines a run's hooks.
 
-    Raises UsageError if it cannot be read, or if it may belong to another cluster.
+    An inventory given with ``-i`` takes precedence, then the one recorded for the run, then the default. Raises
+    UsageError if the inventory is unreadable or may belong to another cluster.
     """
     origin = hooks_origin.recall(plan.run)
-    named = "" if at.cluster == hosts.ALL else at.cluster
+    cluster = "" if at.cluster == hosts.ALL else at.cluster
     path = Path(origin.path) if origin and not (at.typed and at.inventory_path) else at.inventory_path
     inventory = find.open_inventory(
         path,
         user=at.user or (origin.user if origin else ""),
         key=at.key or (origin.key if origin else ""),
-        cluster=named or (origin.cluster if origin else ""),
+        cluster=cluster or (origin.cluster if origin else ""),
     )
     if origin and Path(origin.path).resolve() == inventory.path:
         matches = origin.cluster == inventory.called
     else:
-        matches = bool(named) or inventory.cluster == plan.cluster.rpartition("-")[0]
+        matches = bool(cluster) or inventory.cluster == plan.cluster.rpartition("-")[0]
     if not matches:
         raise UsageError(
-            f"{inventory.path} describes the cluster {inventory.cluster}, and run {plan.run} is about {plan.cluster}",
-            hint="name the run's inventory with -i, or select its cluster with --cluster NAME",
+            f"{inventory.path} describes cluster {inventory.cluster}, but run {plan.run} belongs to {plan.cluster}",
+            hint="specify the run's inventory with `-i FILE`, or select its cluster with `--cluster NAME`",
         )
     return inventory
 
 
 def inherit(inventory: Inventory, earlier: Plan, at: HostSelection) -> Inventory:
-    """Give an inventory that was derived from an earlier run's plan the hooks of that run's real inventory."""
+    """Return ``inventory``, which was derived from the plan ``earlier``, with the hooks of the original inventory added."""
     try:
         return replace(inventory, after_recovery=inventory_of(earlier, at).after_recovery)
     except RequorumError as err:
         if hooks_origin.recall(earlier.run):
-            at.tell(f"warning: the after-recovery hooks cannot be read, and will not run: {err.message}")
+            at.tell(f"warning: skipping the after-recovery hooks because they cannot be read: {err.message}")
         return inventory
 
 
@@ -159,13 +164,17 @@ def run(
     without: Sequence[str] = (),
     repeat: bool = False,
 ) -> Hooks:
-    """Run the hooks from the first one that has not succeeded (``repeat``: from the first), and stop at a failure.
+    """Run the inventory's hooks, starting at the first that has not succeeded and stopping at the first failure.
 
-    Waits up to ``wait`` seconds for one API server, or for all if ``need_all``. Hosts in ``without`` are not contacted.
-    Raises RequorumError if the run's journal does not allow hooks.
+    - ``need_all``: require every API server to be ready, instead of at least one
+    - ``wait``: maximum seconds to wait for the API servers
+    - ``without``: hosts that must not be contacted
+    - ``repeat``: also rerun the hooks that have already succeeded
+
+    Raises UsageError if the run is unfinished, rolled back or taken over, or if the caller is itself a hook.
     """
     if environment.MARKER in os.environ:
-        raise UsageError("a hook called requorum, and hooks do not start other hooks")
+        raise UsageError("hooks cannot be run from inside another hook")
     hooks = inventory.after_recovery.hooks
     workers = [host for host in inventory.workers if any(hook.run_on == host.name for hook in hooks)]
     addresses = {host.name: host.address for host in (*inventory.hosts, *workers)}
@@ -181,25 +190,29 @@ def run(
         obstacle = ""
         if hooks[first:]:
             with operator.watch() as watch:
-                watch.phase(0, 0, f"run {plan.run} is finished; its after-recovery hooks follow")
+                watch.phase(0, 0, f"run {plan.run} has finished; running its after-recovery hooks")
                 readiness = _wait_ready(journal, connections, watch, wait, need_all=need_all)
                 runner, obstacle = _Runner(journal, connections, inventory, watch, readiness.ready), readiness.obstacle
                 while not obstacle and len(results) < len(hooks):
                     result, obstacle = runner.run(hooks[len(results)])
                     results.append(result)
-    left = [_without_running(hook, "not-run") for hook in hooks[len(results) :]]
-    report = Hooks(run=plan.run, cluster=plan.cluster, hooks=(*results, *left))
+    skipped = [_without_running(hook, "not-run") for hook in hooks[len(results) :]]
+    report = Hooks(run=plan.run, cluster=plan.cluster, hooks=(*results, *skipped))
     return add_warnings(report, _warning(report, obstacle, at, len(results) > first)) if obstacle else report
 
 
 def _gate_finished(journal: Journal) -> None:
     run = journal.plan.run
     if journal.successor:
-        raise UsageError(f"run {run} was taken over by {journal.successor}", hint="requorum runs lists the later runs")
+        raise UsageError(
+            f"run {run} was taken over by {journal.successor}", hint="run `requorum runs` to list the later runs"
+        )
     if not journal.state:
-        raise UsageError(f"run {run} has not finished", hint=f"requorum resume {run} finishes it and runs its hooks")
+        raise UsageError(
+            f"run {run} has not finished", hint=f"run `requorum resume {run}` to finish the run and execute its hooks"
+        )
     if journal.state != journals.FINISHED:
-        raise UsageError(f"run {run} is {journal.state}, so its hooks do not apply")
+        raise UsageError(f"cannot run the hooks of run {run}, which is {journal.state}")
 
 
 def _without_running(hook: Hook, state: HookState) -> HookResult:
@@ -210,7 +223,7 @@ def _wait_ready(
     journal: Journal, connections: Connections, watch: Watch, seconds: float, *, need_all: bool
 ) -> hooks_readiness.Readiness:
     row, deadline = Step(id="hooks/ready", kind=_ROW_KIND, member="", host="cluster"), time.monotonic() + seconds
-    watch.step(row, "begins", "until the cluster is ready")
+    watch.step(row, "begins", "waiting for the cluster to become ready")
     while True:
         readiness = hooks_readiness.look(journal, connections, need_all=need_all)
         if not readiness.obstacle or watch.interrupted() or time.monotonic() > deadline:
@@ -221,7 +234,7 @@ def _wait_ready(
 
 @dataclass(frozen=True, slots=True)
 class _Runner:
-    """Runs single hooks. ``ready`` are the hosts whose API server is ready."""
+    """An executor for individual hooks. ``ready`` lists the hosts whose API server is ready."""
 
     journal: Journal
     connections: Connections
@@ -230,7 +243,7 @@ class _Runner:
     ready: Sequence[str]
 
     def run(self, hook: Hook) -> tuple[HookResult, str]:
-        """Run and journal a hook; return its result, and what went wrong if it did not succeed."""
+        """Run a hook and record it in the journal. Return its result and an error message, which is empty on success."""
         try:
             if self.watch.interrupted():
                 raise RequorumError("interrupted")
@@ -238,76 +251,78 @@ class _Runner:
             hooks_journal.begin(self.journal, hook, host)
         except RequorumError as err:
             return _without_running(hook, "not-run"), f"hook {hook.name} did not run: {err.message}"
-        row, began = Step(id=f"hook/{hook.name}", kind=_ROW_KIND, member="", host=hook.name), time.monotonic()
+        row, start = Step(id=f"hook/{hook.name}", kind=_ROW_KIND, member="", host=hook.name), time.monotonic()
         place = "this machine" if host == LOCAL else host
-        self.watch.step(row, "begins", f"on {place}, for at most {hook.seconds} s")
-        state, status, output, fault = self._attempt(hook, host)
+        self.watch.step(row, "begins", f"on {place} (timeout {hook.seconds} s)")
+        state, status, output, failure = self._attempt(hook, host)
         result = HookResult(
             name=hook.name,
             host=host,
             state=state,
             status=status,
-            seconds=round(time.monotonic() - began, 3),
+            seconds=round(time.monotonic() - start, 3),
             output_file=hooks_journal.keep_output(self.journal, hook, output),
         )
-        with contextlib.suppress(RequorumError):  # without this line the hook is only run again
+        with contextlib.suppress(RequorumError):  # at worst, a missing record makes the hook run again
             hooks_journal.end(self.journal, hook, state, status)
-        self.watch.step(row, "failed" if fault else "done", fault or f"on {place}")
-        return result, fault and f"hook {hook.name} on {place} {fault}"
+        self.watch.step(row, "failed" if failure else "done", failure or f"on {place}")
+        return result, failure and f"hook {hook.name} on {place} {failure}"
 
     def _host(self, hook: Hook) -> str:
-        """Choose where a hook runs; raises RequorumError if no such host answers."""
+        """Choose the host on which to run a hook. Raises RequorumError if no suitable host is reachable."""
         absent = self.journal.absent
         if hook.run_on == CONTROL_PLANE:
             names = [host.name for host in self.inventory.hosts if CONTROL_PLANE in host.roles]
             if usable := [name for name in names if name not in absent]:
                 return min(usable, key=lambda name: name not in self.ready)
-            raise RequorumError("no control-plane host answers")
+            raise RequorumError("no control-plane host is reachable")
         if hook.run_on != LOCAL and hook.run_on in absent:
             raise RequorumError(f"{hook.run_on}: {absent[hook.run_on]}")
         return hook.run_on
 
     def _attempt(self, hook: Hook, host: str) -> tuple[HookState, int | None, str, str]:
-        """Return a hook's state, exit status and output, and a description of its failure."""
+        """Execute a hook, and return its state, exit status, output and error message."""
         env, interrupted = environment.environment(self.journal, hook.name), self.watch.interrupted
         try:
             if host == LOCAL or self.connections[host].local:
                 _disconnect(self.connections)
                 path = self.inventory.path
-                folder = path if path.is_dir() else path.parent
+                directory = path if path.is_dir() else path.parent
                 env[f"{environment.PREFIX}INVENTORY"] = str(path)
-                ended = hook_process.run_here(hook.command, env, str(folder), hook.seconds, interrupted)
+                outcome = hook_process.run_here(hook.command, env, str(directory), hook.seconds, interrupted)
             else:
-                ended = hook_process.run_on(self.connections[host], hook.command, env, hook.seconds, interrupted)
+                outcome = hook_process.run_on(self.connections[host], hook.command, env, hook.seconds, interrupted)
         except OSError as err:
             return "failed", None, "", f"could not be started: {hook.command[0]}: {err.strerror}"
         except RequorumError as err:
-            return "failed", None, "", f"has an unknown outcome, and may run until its timeout: {err.message}"
-        if ended.how == "timed-out":
-            return ended.how, None, ended.output, f"timed out after {hook.seconds} s"
-        if ended.how == "interrupted":
-            return ended.how, None, ended.output, "was interrupted"
-        if ended.status:
-            return "failed", ended.status, ended.output, f"failed with exit status {ended.status}"
-        return "succeeded", 0, ended.output, ""
+            return "failed", None, "", f"has an unknown outcome and may keep running until it times out: {err.message}"
+        if outcome.how == "timed-out":
+            return outcome.how, None, outcome.output, f"timed out after {hook.seconds} s"
+        if outcome.how == "interrupted":
+            return outcome.how, None, outcome.output, "was interrupted"
+        if outcome.status:
+            return "failed", outcome.status, outcome.output, f"failed with exit status {outcome.status}"
+        return "succeeded", 0, outcome.output, ""
 
 
-def _warning(report: Hooks, obstacle: str, at: HostSelection, attempted: bool) -> Reason:
-    """Describe the first hook that did not succeed, or why none was ``attempted``."""
+def _warning(report: Hooks, obstacle: str, selection: HostSelection, attempted: bool) -> Reason:
+    """Return a warning about the first unsuccessful hook, or about why no hook was attempted."""
     if not attempted:
-        return _unfinished(report.run, at, obstacle)
+        return _unfinished(report.run, selection, obstacle)
     stopped, *later = (hook for hook in report.hooks if hook.state not in ("succeeded", "succeeded-earlier"))
     parts = [obstacle]
-    parts += [f"its output is in {stopped.output_file}"] if stopped.output_file else []
-    parts += [f"not run after it: {', '.join(hook.name for hook in later)}"] if later else []
-    text = "; ".join([*parts, f"to continue with it: {_command(report.run, at)}"])
+    parts += [f"see {stopped.output_file} for the output"] if stopped.output_file else []
+    parts += [f"skipped hooks: {', '.join(hook.name for hook in later)}"] if later else []
+    text = "; ".join([*parts, f"run `{_command(report.run, selection)}` to continue from hook {stopped.name}"])
     return Reason(code=_CODES.get(stopped.state, "hook-failed"), subject=stopped.name, text=text)
 
 
-def _unfinished(run: str, at: HostSelection, why: str, *, needs_inventory: bool = False) -> Reason:
-    command = _command(run, at) + (" -i INVENTORY" if needs_inventory else "")
-    return Reason(code="hook-not-run", text=f"after-recovery hooks are left to run: {why}; to run them: {command}")
+def _unfinished(run: str, selection: HostSelection, cause: str, *, needs_inventory: bool = False) -> Reason:
+    command = _command(run, selection) + (" -i INVENTORY" if needs_inventory else "")
+    return Reason(
+        code="hook-not-run", text=f"after-recovery hooks are still pending: {cause}; use `{command}` to run them"
+    )
 
 
-def _command(run: str, at: HostSelection) -> str:
-    return f"requorum hooks {run}" + ("" if at.password is str else " -K")
+def _command(run: str, selection: HostSelection) -> str:
+    return f"requorum hooks {run}" + ("" if selection.password is str else " -K")

@@ -1,4 +1,4 @@
-"""Find what keeps a cluster from running normally: unfinished runs, fences and locks. Name the command that clears each."""
+"""Find the unfinished runs, fences and locks that block a cluster, and the command that clears each of them."""
 
 import datetime
 import re
@@ -22,7 +22,11 @@ from requorum.verdict import model
 
 
 class Blockers:
-    """One reading of the hosts' fences and locks. ``options`` name the hosts in the commands that it suggests."""
+    """A point-in-time view of the fences and locks on a cluster's hosts.
+
+    ``judged`` is a current survey of the cluster with its verdict. ``options`` holds the command-line options that
+    select these hosts, which are appended to suggested commands.
+    """
 
     def __init__(self, world: ClusterAccess, judged: SurveyAndVerdict, options: Sequence[str] = ()) -> None:
         self.world, self.survey, self.verdict, self.options = world, judged.survey, judged.verdict, options
@@ -36,7 +40,7 @@ class Blockers:
 
     def items(self) -> list[Item]:
         """Return the unfinished runs that hold a fence or a lock, then the fences, then the locks."""
-        holding = sorted({held.run for held in self.fences} | {held.run for held in self.locks})
+        holding = sorted({fence.run for fence in self.fences} | {lock.run for lock in self.locks})
         return [
             *(self.unfinished(run) for run in holding if self.is_unfinished(run)),
             *self._fence_items(),
@@ -44,99 +48,108 @@ class Blockers:
         ]
 
     def standing(self, run: str) -> Standing:
-        """Return how far a run has come."""
+        """Return a run's state as recorded on the reachable members."""
         if run not in self._standings:
             members = sum("etcd" in host.roles and not host.assumed for host in self.world.inventory.hosts)
-            of = max(members, len(self.survey.members))
-            self._standings[run] = traces.standing(self.world.connections, self.places, run, of=of)
+            cluster_size = max(members, len(self.survey.members))
+            self._standings[run] = traces.standing(self.world.connections, self.places, run, of=cluster_size)
         return self._standings[run]
 
     def is_live(self, run: str) -> bool:
-        """Return whether a run is at work now, on this cluster or on another one on the same hosts."""
-        return any(held.live for held in self.locks if held.run == run) or self._neighbours.get(run, ("", False))[1]
+        """Return whether a run is in progress, either on this cluster or on another cluster that shares its hosts."""
+        return any(lock.live for lock in self.locks if lock.run == run) or self._neighbours.get(run, ("", False))[1]
 
     def is_holding(self, run: str) -> bool:
-        """Return whether a run has a fence or a lock."""
-        return any(fence.run == run for fence in self.fences) or any(held.run == run for held in self.locks)
+        """Return whether a run holds a fence or a lock."""
+        return any(fence.run == run for fence in self.fences) or any(lock.run == run for lock in self.locks)
 
     def note_neighbours(self, runs: Collection[str]) -> None:
-        """Find out which of these runs belong to the inventory's other clusters. Runs with a fence are known already."""
+        """Record which of ``runs`` belong to other clusters in the inventory. Runs that hold a fence are already covered."""
         self._note_neighbours({run for run in runs if not self.is_holding(run) and not self.standing(run).hosts})
 
     def is_neighbours(self, run: str) -> bool:
-        """Return whether a run with a fence, or one given to :meth:`note_neighbours`, belongs to another cluster."""
+        """Return whether a run belongs to another cluster.
+
+        The result is valid only if the run holds a fence or was passed to :meth:`note_neighbours`.
+        """
         return run in self._neighbours
 
     def is_unfinished(self, run: str) -> bool:
-        """Return whether a run of this cluster is at work, or waits to be resumed or rolled back."""
+        """Return whether a run of this cluster is in progress, or still needs to be resumed or rolled back."""
         if not run or run.startswith(BY_HAND) or held_by(run) or run in self._neighbours:
             return False
         return self.is_live(run) or not (self.standing(run).ended or self.standing(run).forgotten)
 
     def unfinished(self, run: str) -> Item:
-        """Describe an unfinished run."""
-        holder = next((held.holder for held in self.locks if held.run == run), "")
+        """Return the status item for an unfinished run."""
+        holder = next((lock.holder for lock in self.locks if lock.run == run), "")
         if self.is_live(run):
-            what = f"is in progress on {holder}"
+            description = f"is in progress on {holder}"
         elif self.standing(run).state == journal.ROLLING_BACK:
-            what = "is partly rolled back"
+            description = "is partially rolled back"
         else:
-            what = "was interrupted" + (f" (it last ran on {holder})" if holder else "")
+            description = "was interrupted" + (f" (last active on {holder})" if holder else "")
         command = self.finishing(run)
         return Item(
             kind="unfinished-run",
             host="",
             run=run,
-            what=what,
+            what=description,
             age_seconds=age(run),
             command=command,
             live=self.is_live(run),
         )
 
     def finishing(self, run: str) -> str:
-        """Return the command that ends an unfinished run; none while it is live."""
+        """Return the command that completes an unfinished run, or an empty string if the run is in progress."""
         if self.is_live(run):
             return ""
-        held = [held for held in self.locks if held.run == run]
+        locks = [lock for lock in self.locks if lock.run == run]
         if is_power_run(run):
-            if not held:
+            if not locks:
                 return self.typed("rollback" if run.endswith(SHUTDOWN) else "resume", run)
-            # Without Python a host cannot show that the holder's connection is gone.
-            unsure = any(lock.needs_take_over and not self.world.connections[lock.host].has_python for lock in held)
+            # A host without Python cannot detect that the lock holder has disconnected.
+            unsure = any(lock.needs_take_over and not self.world.connections[lock.host].has_python for lock in locks)
             return self.typed("startup", *["--take-over"] * unsure)
         if (member := self.awaited(run)) and self._is_followed(run):
             return self.typed("member", "replace", member.name)
         command = "rollback" if self.standing(run).state == journal.ROLLING_BACK else "resume"
-        return self.typed(command, run, *["--take-over"] * any(lock.needs_take_over for lock in held))
+        return self.typed(command, run, *["--take-over"] * any(lock.needs_take_over for lock in locks))
 
     def awaited(self, run: str) -> MemberEvidence | None:
-        """Return the only member that a partial rollback has skipped, if it is down while most others serve.
+        """Return the member that a partial rollback is waiting for, or None.
 
-        The verdict may be undecided then: until the rollback reaches that member, its disk is ahead of theirs.
+        The member must be the only one that was skipped, and must be down while a majority is serving. The verdict may
+        be undecided in this state, because the member's disk is ahead of the others until it is rolled back.
         """
-        most_serve = 2 * sum(map(serves, self.survey.members)) > len(self.survey.members)
-        if not most_serve or is_power_run(run) or self.standing(run).state != journal.ROLLING_BACK:
+        majority_serving = 2 * sum(map(serves, self.survey.members)) > len(self.survey.members)
+        if not majority_serving or is_power_run(run) or self.standing(run).state != journal.ROLLING_BACK:
             return None
-        held = [held for held in self.locks if held.run == run]
-        # A host that was down when the rollback began has no lock, and no record of it.
-        skipped = {host for host, kept in self.kept_runs() if kept.run == run and kept.state != journal.ROLLING_BACK}
-        skipped |= {lock.host for lock in held}
-        if any(lock.needs_take_over for lock in held):
+        locks = [lock for lock in self.locks if lock.run == run]
+        # A host that was down when the rollback started has neither a lock nor a record of the rollback.
+        skipped = {
+            host for host, stored in self.kept_runs() if stored.run == run and stored.state != journal.ROLLING_BACK
+        }
+        skipped |= {lock.host for lock in locks}
+        if any(lock.needs_take_over for lock in locks):
             return None
         return next((member for member in self.survey.members if skipped == {member.host} and not serves(member)), None)
 
     def kept_runs(self) -> list[tuple[str, FoundRun]]:
-        """Return each member's host with each run that keeps files there."""
+        """Return a (host, run) pair for each run that has files on a member's host."""
         found = [(member.host, member.around) for member in self.survey.members]
-        return [(host, kept) for host, around in found if isinstance(around, Leftovers) for kept in around.runs]
+        return [(host, stored) for host, around in found if isinstance(around, Leftovers) for stored in around.runs]
 
     def _is_followed(self, run: str) -> bool:
-        """Return whether a later run has finished. A skipped member then needs more than the rest of this run's rollback."""
-        later = {kept.run for _, kept in self.kept_runs() if kept.run > run and not is_power_run(kept.run)}
+        """Return whether a later run has finished. If so, completing this rollback will not restore a skipped member."""
+        later = {stored.run for _, stored in self.kept_runs() if stored.run > run and not is_power_run(stored.run)}
         return any(self.standing(other).state == journal.FINISHED for other in later)
 
     def releasing(self, run: str, host: str, *, etcd_fenced: bool = False) -> str:
-        """Return the command that removes a run's fences, lock and pins from a host."""
+        """Return the command that removes a run's fences, lock and image pins from a host.
+
+        Set ``etcd_fenced`` if the run has fenced etcd on that host. The result is empty while the run is in progress.
+        """
         if run in self._neighbours:
             cluster, live = self._neighbours[run]
             return "" if live else self.typed("status", "--cluster", cluster)
@@ -154,34 +167,34 @@ class Blockers:
         return self.typed("fence", "--lift", *([] if self.standing(run).agreed else ["--run", run]))
 
     def way_back(self, member: str) -> str:
-        """Return the command that brings back a member that does not serve."""
-        tools = self.world.programs.folder if self.world.programs else ""
-        return self.typed(*advice.way_back(self.survey, self.verdict, member, tools))
+        """Return the command that puts a member back in service."""
+        bin_dir = self.world.programs.folder if self.world.programs else ""
+        return self.typed(*advice.way_back(self.survey, self.verdict, member, bin_dir))
 
     def _all_answer(self) -> bool:
         return not self.verdict.unsurveyed and all(member.reachable for member in self.survey.members)
 
     def typed(self, *words: str) -> str:
-        """Return a command line for these hosts."""
+        """Return a requorum command line made of ``words`` and the options that select these hosts."""
         options = [*self.options]
         if "--cluster" in words and "--cluster" in options:
             del options[options.index("--cluster") : options.index("--cluster") + 2]
         return shellwords.requorum(*words, *options)
 
     def origin(self, run: str) -> str:
-        """Return a phrase that says what has become of the run that left something."""
+        """Describe the run that owns a fence or lock as a noun phrase, such as "an unfinished run"."""
         if run.startswith(BY_HAND):
             return "`requorum fence`"
         if held_by(run):
-            return f"the partial rollback of run {held_by(run)} (a member with newer data could join)"
+            return f"the partial rollback of run {held_by(run)} (a member with newer data could otherwise join)"
         if run in self._neighbours:
-            return f"a run of the cluster {self._neighbours[run][0]}"
+            return f"a run of cluster {self._neighbours[run][0]}"
         if self.is_unfinished(run):
             return "a run in progress" if self.is_live(run) else "an unfinished run"
         if not self.standing(run).hosts:
-            return "a run that no member knows (it was cleaned up, or belongs to another cluster on this host)"
+            return "a run that no member has a record of (already cleaned up, or from another cluster on this host)"
         if self.standing(run).forgotten:
-            return "a run that most members do not know"
+            return "a run that most members have no record of"
         return "a shutdown" if run.endswith(SHUTDOWN) else "a run that has ended"
 
     def _fence_items(self) -> Iterator[Item]:
@@ -197,45 +210,45 @@ class Blockers:
             )
 
     def _lock_items(self) -> Iterator[Item]:
-        for held in self.locks:
-            fenced = any(fence.of_etcd for fence in self.fences if (fence.host, fence.run) == (held.host, held.run))
+        for lock in self.locks:
+            fenced = any(fence.of_etcd for fence in self.fences if (fence.host, fence.run) == (lock.host, lock.run))
             yield Item(
                 kind="lock",
-                host=held.host,
-                run=held.run,
-                what=f"{held.fault}; remove it only if no run is in progress"
-                if held.fault
-                else f"locked by {self.origin(held.run)}",
-                age_seconds=age(held.run),
-                command=shellwords.join(["rm", held.path])
-                if held.fault
-                else self.releasing(held.run, held.host, etcd_fenced=fenced),
-                live=held.live,
-                paths=(held.path,),
+                host=lock.host,
+                run=lock.run,
+                what=f"{lock.fault}; remove the lock file only if no run is in progress"
+                if lock.fault
+                else f"locked by {self.origin(lock.run)}",
+                age_seconds=age(lock.run),
+                command=shellwords.join(["rm", lock.path])
+                if lock.fault
+                else self.releasing(lock.run, lock.host, etcd_fenced=fenced),
+                live=lock.live,
+                paths=(lock.path,),
             )
 
     def _note_neighbours(self, runs: set[str]) -> None:
-        """The inventory's other clusters share kubelet, the control plane and their images with this one."""
-        own = {fence.run for fence in self.fences if fence.of_etcd} | {held.run for held in self.locks}
+        """Record which runs belong to other clusters that share kubelet, the control plane and images with this one."""
+        own = {fence.run for fence in self.fences if fence.of_etcd} | {lock.run for lock in self.locks}
         foreign = runs - own
         reached = {host.name for host in self.survey.hosts if not host.unreachable}
         connections = self.world.connections
         for name, inventory in neighbours(self.world.inventory).items() if foreign else ():
             members = takeover.members_on([host for host in inventory.hosts if host.name in reached], connections)
-            places = [(told.host, told.place) for told in members if told.place]
-            live = {held.run for held in traces.locks(connections, places) if held.live}
-            fenced = {told.deployment.fenced_by for told in members if told.deployment}
+            places = [(member.host, member.place) for member in members if member.place]
+            live = {lock.run for lock in traces.locks(connections, places) if lock.live}
+            fenced = {member.deployment.fenced_by for member in members if member.deployment}
             for run in foreign:
                 if run in fenced or traces.standing(connections, places, run, of=len(members)).hosts:
                     self._neighbours[run] = (name, run in live)
 
 
 def age(run: str) -> int | None:
-    """Return the seconds since a run began, by the time in its name; None if it has none, or that is in the future."""
+    """Return a run's age in seconds from the timestamp in its ID, or None if the timestamp is missing or in the future."""
     stamp = re.search(r"\d{8}-\d{6}", run)
     try:
-        began = datetime.datetime.strptime(f"{stamp[0] if stamp else ''}Z", "%Y%m%d-%H%M%S%z")
+        start = datetime.datetime.strptime(f"{stamp[0] if stamp else ''}Z", "%Y%m%d-%H%M%S%z")
     except ValueError:
         return None
-    seconds = int(time.time() - began.timestamp())
+    seconds = int(time.time() - start.timestamp())
     return seconds if seconds >= 0 else None

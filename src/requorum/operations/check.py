@@ -1,4 +1,4 @@
-"""Is this cluster well, and could it be recovered right now? Changes nothing."""
+"""Check whether a cluster is healthy and could be recovered right now. All checks are read-only."""
 
 import time
 from collections.abc import Iterator, Sequence
@@ -28,7 +28,12 @@ from requorum.verdict.model import Finding, Level
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Checked:
-    """The report, what the members answered (None where they could not be compared), and the survey behind both."""
+    """The result of a health check, with the data that it is based on.
+
+    - ``report``: the findings and the overall state
+    - ``proof``: the comparison of the running members, or None if they were not successfully compared
+    - ``judged``: the survey and its verdict
+    """
 
     report: Check
     proof: Proof | None
@@ -36,43 +41,53 @@ class Checked:
 
 
 def check(world: ClusterAccess, *, powered_off: Sequence[str] = (), seen_revision: int = 0) -> Checked:
-    """The members' status and hashes, certificates, clocks, alarms, quota, versions, room for a recovery."""
-    judged = surveys.judged(surveys.survey_hosts(world, (), powered_off, in_full=False), seen_revision)
-    proof, fault, level, differ = comparison(world, judged.survey)
+    """Check a cluster's member status, hashes, certificates, clocks, alarms, quota, versions and free space.
+
+    - ``powered_off``: hosts or members that are known to be powered off
+    - ``seen_revision``: a revision that the cluster is known to have served, or 0
+
+    Raises Unreachable if no host responds.
+    """
+    assessment = surveys.judged(surveys.survey_hosts(world, (), powered_off, in_full=False), seen_revision)
+    proof, fault, level, differ = comparison(world, assessment.survey)
     report = checks.judge(
-        judged.survey,
-        judged.verdict,
+        assessment.survey,
+        assessment.verdict,
         proof,
         fault,
         level,
         world.inventory.accepted,
         [
-            *_blocked(world, judged),
-            *ups.findings(world, judged),
+            *_blocked(world, assessment),
+            *ups.findings(world, assessment),
             *cron.findings(),
-            *_over_time(world, judged.survey, proof),
-            *_kubernetes_certificates(world, judged.survey),
+            *_over_time(world, assessment.survey, proof),
+            *_kubernetes_certificates(world, assessment.survey),
         ],
         differ,
     )
     if last := ready.last(world.inventory):
         report = replace(report, ready_at=last.at, ready_state=last.state)
-    return Checked(report=report, proof=proof, judged=judged)
+    return Checked(report=report, proof=proof, judged=assessment)
 
 
 def compared(world: ClusterAccess, survey: Survey) -> tuple[Proof | None, str, Level]:
-    """Return the result of :func:`comparison` without its last part."""
+    """Compare the serving members like :func:`compare_members`, but return only the result, error message and severity."""
     return comparison(world, survey)[:3]
 
 
 def comparison(world: ClusterAccess, survey: Survey) -> tuple[Proof | None, str, Level, bool]:
-    """Compare the serving members. Return the proof, why there is none, how bad that is, and whether their data differs."""
-    asked = serving(world, survey)
-    if not asked:
+    """Compare the data of the serving members.
+
+    Return the result (None on failure or if no member is serving), an error message, its severity, and whether the
+    members' data differs.
+    """
+    clients = serving(world, survey)
+    if not clients:
         return None, "", "info", False
-    learners = [one.status.member_id for one in survey.members if one.status and one.status.learner]
+    learners = [member.status.member_id for member in survey.members if member.status and member.status.learner]
     try:
-        return compare(asked, later=learners), "", "info", False
+        return compare(clients, later=learners), "", "info", False
     except Denied as err:
         return None, f"{err.message}; {err.hint}", "warning", False
     except RequorumError as err:
@@ -80,7 +95,7 @@ def comparison(world: ClusterAccess, survey: Survey) -> tuple[Proof | None, str,
 
 
 def serving(world: ClusterAccess, survey: Survey) -> list[Asked]:
-    """The voters that serve, and how each is asked."""
+    """Return an etcdctl client for each serving voter whose binaries and configuration are known."""
     return [
         Asked(host=world.connections[member.host], tools=member.binaries, config=member.known_config)
         for member in survey.members
@@ -95,30 +110,30 @@ def require_root(world: ClusterAccess, survey: Survey) -> None:
 
 
 def certificates_of(world: ClusterAccess, survey: Survey, *, etcd: bool = True) -> dict[str, list[Certificate]]:
-    """Kubernetes' certificates by their host, with those of ``etcd``."""
-    found = {member.host: [*member.certificates] for member in survey.members if etcd}
+    """Return the Kubernetes certificates by host. Include etcd's certificates if ``etcd`` is true."""
+    by_host = {member.host: [*member.certificates] for member in survey.members if etcd}
     if names := [host.name for host in survey.hosts if host.services or host.pods]:
-        from requorum.survey.member.tls import of_kubernetes  # takes longer to load than all the rest
+        from requorum.survey.member.tls import of_kubernetes  # slow to import
 
-        for name, own in zip(
+        for name, certificates in zip(
             names, parallel_map(lambda name: of_kubernetes(world.connections[name]), names), strict=True
         ):
-            found.setdefault(name, []).extend(own)
-    return found
+            by_host.setdefault(name, []).extend(certificates)
+    return by_host
 
 
-def _blocked(world: ClusterAccess, judged: SurveyAndVerdict) -> Iterator[Finding]:
-    """Report unfinished runs, fences and locks. etcd can be healthy while kubelet stays fenced, or after half a shutdown."""
-    items = Blockers(world, judged).items()
-    known = any(finding.code == "run-unfinished" for finding in judged.verdict.findings)
+def _blocked(cluster_access: ClusterAccess, judged: SurveyAndVerdict) -> Iterator[Finding]:
+    """Yield findings for unfinished runs, fences and locks, which can exist even when etcd is healthy."""
+    items = Blockers(cluster_access, judged).items()
+    already_reported = any(finding.code == "run-unfinished" for finding in judged.verdict.findings)
     explained = {item.run for item in items if item.kind == "unfinished-run"}
     fenced = {(item.host, item.run) for item in items if item.kind == "fence"}
     for item in items:
-        advice = f"run: {item.command}" if item.command else "let it end"
+        advice = f"run `{item.command}` to resolve this" if item.command else "wait for the run to finish"
         if item.kind == "unfinished-run" and is_power_run(item.run):
             text = f"run {item.run} {item.what}; {advice}"
             yield Finding(code="power-run-unfinished", level="warning", subject="cluster", text=text, name="unfinished")
-        elif item.kind == "unfinished-run" and not known:
+        elif item.kind == "unfinished-run" and not already_reported:
             level: Level = "warning" if item.live else "danger"
             yield Finding(
                 code="run-unfinished", level=level, subject="cluster", text=f"run {item.run} {item.what}; {advice}"
@@ -132,32 +147,33 @@ def _blocked(world: ClusterAccess, judged: SurveyAndVerdict) -> Iterator[Finding
             yield Finding(code="lock-left", level="warning", subject=item.host, text=text)
 
 
-def _over_time(world: ClusterAccess, survey: Survey, proof: Proof | None) -> Iterator[Finding]:
-    """What has happened since earlier checks, and what is coming."""
+def _over_time(cluster_access: ClusterAccess, survey: Survey, proof: Proof | None) -> Iterator[Finding]:
+    """Yield findings about host suspensions and projected db growth, using samples from earlier checks."""
     used = {row.member: row.db_in_use for row in proof.rows} if proof else {}
     histories = parallel_map(
-        lambda one: samples.of(world.connections[one.host], one, used.get(one.name, 0)), survey.members
+        lambda member: samples.of(cluster_access.connections[member.host], member, used.get(member.name, 0)),
+        survey.members,
     )
-    for member, past in zip(survey.members, histories, strict=True):
-        if past.fault:
-            yield _not_checked(member.name, "suspensions and db growth", past.fault)
-        yield from trends.sleep(member.name, past)
+    for member, history in zip(survey.members, histories, strict=True):
+        if history.fault:
+            yield _not_checked(member.name, "host suspensions and db growth", history.fault)
+        yield from trends.sleep(member.name, history)
         if member.known_config:
-            yield from trends.growth(member.name, past.samples, member.known_config.quota)
+            yield from trends.growth(member.name, history.samples, member.known_config.quota)
 
 
-def _kubernetes_certificates(world: ClusterAccess, survey: Survey) -> Iterator[Finding]:
-    """Report the certificates that expire soon, grouped by host and by the way they are renewed."""
+def _kubernetes_certificates(cluster_access: ClusterAccess, survey: Survey) -> Iterator[Finding]:
+    """Yield findings for Kubernetes certificates that expire soon, grouped by host and renewal method."""
     try:
-        by_host = certificates_of(world, survey, etcd=False)
+        by_host = certificates_of(cluster_access, survey, etcd=False)
     except (RequorumError, OSError) as err:
-        yield _not_checked("cluster", "Kubernetes' certificates", str(err))
+        yield _not_checked("cluster", "Kubernetes certificates", str(err))
         return
     groups: dict[tuple[str, str], list[Certificate]] = {}
     for host, certificates in by_host.items():
         for certificate in certificates:
             if certificate.fault:
-                yield _not_checked(host, "Kubernetes' certificates", certificate.fault)
+                yield _not_checked(host, "Kubernetes certificates", certificate.fault)
             else:
                 groups.setdefault((host, renewal.for_kubernetes(certificate.path)), []).append(certificate)
     for (host, advice), group in groups.items():
@@ -168,6 +184,6 @@ def _kubernetes_certificates(world: ClusterAccess, survey: Survey) -> Iterator[F
             )
 
 
-def _not_checked(subject: str, what: str, why: str) -> Finding:
-    text = f"{what} could not be checked: {why}"
+def _not_checked(subject: str, topic: str, cause: str) -> Finding:
+    text = f"{topic} could not be checked: {cause}"
     return Finding(code="probe-failed", level="warning", subject=subject, text=text, name="probe")

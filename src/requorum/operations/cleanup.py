@@ -1,4 +1,4 @@
-"""Delete what runs have kept: one run's, or that of every run of a cluster.
+"""Delete the set-aside data and snapshots of one run, or of all runs of a cluster.
 
 Only this module and :mod:`requorum.operations.cleanup_remains` delete old data.
 """
@@ -50,7 +50,7 @@ class _Options:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class _Approved:
-    """A run that has passed every gate. ``abandoned``: it never ended, and something later has superseded it."""
+    """A run that has passed all safety checks for cleanup. It is ``abandoned`` if it was superseded before it ended."""
 
     context: Context
     without: tuple[str, ...]
@@ -71,10 +71,14 @@ def clean_up(
     delete_newer_data: bool = False,
     take_over: bool = False,
 ) -> Cleaned:
-    """Delete what a finished or rolled back run set aside, and its snapshots, except on the hosts ``without``. Irreversible.
+    """Permanently delete the set-aside data and snapshots of a finished or rolled-back run.
 
-    Raises Refused (``newer-data``) if the cluster lacks or may lack some of that data, unless ``delete_newer_data``.
-    ``take_over``: the process that left the lock of a superseded, unfinished run is certainly gone.
+    - ``without``: hosts to skip
+    - ``delete_newer_data``: delete the data even if it may contain writes that the cluster lacks
+    - ``take_over``: take over the lock of a superseded, unfinished run whose process is known to be dead
+
+    Raises Refused if a safety check fails; the code is ``newer-data`` if writes could be lost. Raises Unreachable if a
+    required host does not respond, and UsageError if the run is unknown.
     """
     options = _Options(without=without, delete_newer_data=delete_newer_data, take_over=take_over)
     try:
@@ -91,19 +95,23 @@ def clean_up(
         raise
 
 
-def _clean_up_remains(run: str, at: HostSelection, operator: Operator, options: _Options) -> Cleaned | None:
+def _clean_up_remains(run: str, selection: HostSelection, operator: Operator, options: _Options) -> Cleaned | None:
     """Clean up on hosts that missed an earlier cleanup of the run. Return None if there are none."""
     known = journals.known_here(run)
     plan = journals.load_plan(run) if known else records.closed_plan(run)
-    with run_hosts.world_of(plan, at, options.without) if plan else hosts.opened(at, options.without) as world:
+    with (
+        run_hosts.world_of(plan, selection, options.without)
+        if plan
+        else hosts.opened(selection, options.without) as access
+    ):
         remains = None
         with contextlib.suppress(Unreachable):
-            remains = cleanup_remains.find(run, world, options.without)
+            remains = cleanup_remains.find(run, access, options.without)
         if remains is None or (known and remains.blockers.is_holding(run)):
             return None  # this machine can still resume that run, or roll it back
         _gate_remains(remains, options)
-        also = (plan.cluster,) if plan else ()
-        operator.gate("\n".join(_announcement_of_remains(remains)), remains.cluster, also=also)
+        old_names = (plan.cluster,) if plan else ()
+        operator.gate("\n".join(_announcement_of_remains(remains)), remains.cluster, also=old_names)
         return cleanup_remains.delete(remains if operator.yes else _remains_again(remains, options))
 
 
@@ -111,25 +119,26 @@ def _gate_remains(remains: Remains, options: _Options) -> Remains:
     cleanup_remains.gate(remains)
     if remains.newer is not None and not options.delete_newer_data:
         raise Refused(
-            f"run {remains.run} keeps data that the cluster may lack, in {_where(remains.newer)}: {remains.newer.why}",
+            f"run {remains.run} has data in {_where(remains.newer)} that may be missing from the cluster: "
+            f"{remains.newer.why}",
             code="newer-data",
             changed=NOT_REMOVED,
-            hint=f"to delete it anyway: {_command(remains.run, options.without)} {FLAG}",
+            hint=f"run `{_command(remains.run, options.without)} {FLAG}` to delete the data anyway",
         )
     return remains
 
 
 def _remains_again(before: Remains, options: _Options) -> Remains:
-    """Repeat the gates after a question."""
-    now = cleanup_remains.find(before.run, before.blockers.world, options.without)
-    if now is None or now.hosts != before.hosts or (now.newer is not None and before.newer is None):
+    """Repeat the safety checks, because the cluster may have changed while the confirmation prompt was open."""
+    rechecked = cleanup_remains.find(before.run, before.blockers.world, options.without)
+    if rechecked is None or rechecked.hosts != before.hosts or (rechecked.newer is not None and before.newer is None):
         raise _changed_since(before.run)
-    return _gate_remains(now, options)
+    return _gate_remains(rechecked, options)
 
 
-def _clean_up_known(run: str, at: HostSelection, operator: Operator, options: _Options) -> Cleaned:
-    with recover.opened(run, at, options.without) as journal:
-        context = run_hosts.context_of(journal, at)
+def _clean_up_known(run: str, selection: HostSelection, operator: Operator, options: _Options) -> Cleaned:
+    with recover.opened(run, selection, options.without) as journal:
+        context = run_hosts.context_of(journal, selection)
         current = data_extent.current(context, verify=True)
         approved = _approve(context, current, options)
         name = data_extent.current_name(context.plan, current)
@@ -146,51 +155,60 @@ def clean_up_all(
     delete_newer_data: bool = False,
     take_over: bool = False,
 ) -> Cleanup:
-    """Clean up every run of a cluster whose last activity was ``older_than`` seconds ago or more, after one confirmation.
+    """Clean up all of a cluster's runs, from both its hosts and this machine, after a single confirmation.
 
-    Runs are found on the hosts and on this machine. One that cannot be cleaned up is reported, and does not stop the others.
+    Only runs that have been inactive for at least ``older_than`` seconds are selected. See :func:`clean_up` for the
+    other parameters. A run that cannot be cleaned up is reported and skipped.
+
+    Raises Refused if not confirmed, Unreachable if no host responds, and UsageError if the cluster cannot be
+    determined.
     """
     options = _Options(without=without, delete_newer_data=delete_newer_data, take_over=take_over)
     local = _local_plans()
     opening = (
         hosts.opened(at, without) if run_hosts.has_inventory(at) else run_hosts.world_of(_newest(local), at, without)
     )
-    with opening as world:
-        gone = _hosts_named(world, local, without)
-        judged = surveys.judged(surveys.survey_hosts(world, (), gone, in_full=False))
-        name, absent = judged.verdict.cluster, hosts.absent(world.connections, gone)
+    with opening as access:
+        excluded = _hosts_named(access, local, without)
+        assessment = surveys.judged(surveys.survey_hosts(access, (), excluded, in_full=False))
+        name, absent = assessment.verdict.cluster, hosts.absent(access.connections, excluded)
         approved, remains, skipped, too_new = [], [], [], []
-        for run in _runs_of(world, judged.survey, local, absent):
+        for run in _runs_of(access, assessment.survey, local, absent):
             try:
-                if not journals.known_here(run) and (found := cleanup_remains.in_survey(run, world, judged, gone)):
+                if not journals.known_here(run) and (
+                    leftover := cleanup_remains.in_survey(run, access, assessment, excluded)
+                ):
                     if older_than and (age(run) or 0) < older_than:
                         too_new.append(run)
                     else:
-                        remains.append(_gate_remains(found, options))
+                        remains.append(_gate_remains(leftover, options))
                     continue
-                journal = _open(run, world, absent)
+                journal = _open(run, access, absent)
                 if older_than and _age(journal) < older_than:
                     too_new.append(run)
                     continue
                 context = run_hosts.context_of(journal, at)
-                own = replace(options, without=[host for host in gone if host in journal.absent])
-                approved.append(_approve(context, _current(context), own))
+                run_options = replace(options, without=[host for host in excluded if host in journal.absent])
+                approved.append(_approve(context, _current(context), run_options))
             except (RequorumError, OSError) as err:
                 skipped.append(NotCleaned(run=run, refusal=Refusal.of(err)))
         cleaned = []
         if approved or remains:
             operator.gate(_announcement_of_all(name, approved, remains, skipped), name)
-        for found in remains:  # first: the journals of later runs may be what proves that this data is not newer
+        # Delete these first: the journals of later runs may be needed to show that this data is not newer.
+        for leftover in remains:
             try:
-                cleaned.append(cleanup_remains.delete(found if operator.yes else _remains_again(found, options)))
+                cleaned.append(cleanup_remains.delete(leftover if operator.yes else _remains_again(leftover, options)))
             except (RequorumError, OSError) as err:
-                skipped.append(NotCleaned(run=found.run, refusal=Refusal.of(err)))
-        for each in approved:
+                skipped.append(NotCleaned(run=leftover.run, refusal=Refusal.of(err)))
+        for candidate in approved:
             try:
-                own = replace(options, without=each.without)
-                cleaned.append(_delete(each if operator.yes else _approve_again(each, own), own))
+                run_options = replace(options, without=candidate.without)
+                cleaned.append(
+                    _delete(candidate if operator.yes else _approve_again(candidate, run_options), run_options)
+                )
             except (RequorumError, OSError) as err:
-                skipped.append(NotCleaned(run=each.context.plan.run, refusal=Refusal.of(err)))
+                skipped.append(NotCleaned(run=candidate.context.plan.run, refusal=Refusal.of(err)))
         return Cleanup(cluster=name, cleaned=tuple(cleaned), skipped=tuple(skipped), too_new=tuple(too_new))
 
 
@@ -199,48 +217,53 @@ def _local_plans() -> list[Plan]:
 
 
 def _newest(plans: Sequence[Plan]) -> Plan:
-    """Return the plan whose hosts stand in for an inventory; raises UsageError unless all plans are of one cluster."""
+    """Return the newest plan, to use in place of an inventory. Raises UsageError unless all plans are for one cluster."""
     if plans:
         newest = run_order.newest_first(plans)[0]
         if all(_disks_of(plan) & _disks_of(newest) for plan in plans):
             return newest
-    known = "runs of several clusters" if plans else "no runs"
-    raise UsageError(f"no inventory was named, and this machine has {known}", hint="name the cluster with -i FILE")
+    known = "runs from several clusters" if plans else "no runs"
+    raise UsageError(
+        f"no inventory was specified, and this machine has {known}",
+        hint="specify the cluster's inventory with `-i FILE`",
+    )
 
 
 def _disks_of(plan: Plan) -> set[tuple[str, str, str]]:
     return {(member.host, plan.host(member.host).address.host, member.place.data_dir) for member in plan.members}
 
 
-def _hosts_named(world: ClusterAccess, plans: Sequence[Plan], names: Sequence[str]) -> list[str]:
-    known = of_plans(plans, {host.name: host.member for host in world.inventory.hosts})
+def _hosts_named(access: ClusterAccess, plans: Sequence[Plan], names: Sequence[str]) -> list[str]:
+    known = of_plans(plans, {host.name: host.member for host in access.inventory.hosts})
     return [known.host(name, "--without") for name in names]
 
 
-def _runs_of(world: ClusterAccess, survey: Survey, local: Sequence[Plan], absent: dict[str, str]) -> list[str]:
-    """Return the runs on the cluster's hosts, and those on this machine that are about the same disks."""
-    addresses = {host.name: host.address.host for host in world.inventory.hosts}
+def _runs_of(access: ClusterAccess, survey: Survey, local: Sequence[Plan], absent: dict[str, str]) -> list[str]:
+    """Return the IDs of the runs recorded on the cluster's hosts, plus the local runs that involve the same data dirs."""
+    addresses = {host.name: host.address.host for host in access.inventory.hosts}
     disks = {
         (member.host, addresses[member.host], member.layout.data_dir) for member in survey.members if member.layout
     }
-    reachable = replace(world.inventory, hosts=tuple(host for host in world.inventory.hosts if host.name not in absent))
-    on_hosts = [run["run"] for run in takeover.known(reachable, world.connections)]
+    reachable = replace(
+        access.inventory, hosts=tuple(host for host in access.inventory.hosts if host.name not in absent)
+    )
+    on_hosts = [run["run"] for run in takeover.known(reachable, access.connections)]
     return sorted({*on_hosts, *(plan.run for plan in local if _disks_of(plan) & disks)})
 
 
-def _open(run: str, world: ClusterAccess, absent: dict[str, str]) -> Journal:
+def _open(run: str, access: ClusterAccess, absent: dict[str, str]) -> Journal:
     if not journals.known_here(run):
-        takeover.fetch(run, world.inventory, world.connections, world.programs.folder if world.programs else "")
+        takeover.fetch(run, access.inventory, access.connections, access.programs.folder if access.programs else "")
     plan = journals.load_plan(run)
     names = {*(host.name for host in plan.hosts), *(member.host for member in plan.members)}
-    missing = dict.fromkeys(names - set(world.connections.names()), "it is not in the inventory")
+    missing = dict.fromkeys(names - set(access.connections.names()), "the host is not in the inventory")
     return journals.of_plan(
-        plan, world.connections, {host: why for host, why in absent.items() if host in names} | missing
+        plan, access.connections, {host: reason for host, reason in absent.items() if host in names} | missing
     )
 
 
 def _age(journal: Journal) -> float:
-    """Return the seconds since a run's last activity; 0 if its time cannot be read."""
+    """Return the seconds since a run's last activity, or 0 if the timestamp is invalid."""
     try:
         last = datetime.datetime.fromisoformat(max(journal.last_sign, journal.plan.made))
         return (datetime.datetime.now(datetime.UTC) - last).total_seconds()
@@ -249,14 +272,17 @@ def _age(journal: Journal) -> float:
 
 
 def _current(context: Context) -> list[Holding]:
-    """Most runs of a bulk cleanup are shutdowns that keep no data, and need no look at the members."""
+    """Read the members' current data, unless the run is a shutdown or startup that kept no data.
+
+    Most runs in a bulk cleanup are such shutdowns, so this saves time.
+    """
     return (
         [] if context.plan.switches and not newer_data.kept_data(context) else data_extent.current(context, verify=True)
     )
 
 
 def _approve(context: Context, current: Sequence[Holding], options: _Options) -> _Approved:
-    """Pass a run through every gate, or raise why it cannot be cleaned up. Changes nothing."""
+    """Check that a run is safe to clean up, without changing anything. Raises RequorumError if it is not."""
     journal = context.journal
     without = recover.hosts_named(journal.plan, options.without)
     later = run_order.later_runs(journal) if current else []
@@ -268,25 +294,25 @@ def _approve(context: Context, current: Sequence[Holding], options: _Options) ->
     approved = _Approved(context=context, without=without, newer=None, abandoned=abandoned)
     if approved.rolled_back:
         _gate_old_data(context)
-    found = newer_data.find(context, current, later)
-    if found is not None and not options.delete_newer_data:
-        raise _newer_refusal(approved, found)
-    return replace(approved, newer=found)
+    newer = newer_data.find(context, current, later)
+    if newer is not None and not options.delete_newer_data:
+        raise _newer_refusal(approved, newer)
+    return replace(approved, newer=newer)
 
 
 def _approve_again(approved: _Approved, options: _Options) -> _Approved:
-    """Repeat the gates after a question: somebody may have rolled the run back while it was on the screen."""
+    """Repeat the safety checks, because the run may have been rolled back while the confirmation prompt was open."""
     before = approved.context.journal
     context = replace(approved.context, journal=journals.load(before.plan.run, before.connections, before.absent))
-    now = _approve(context, _current(context), options)
-    if context.journal.state != before.state or (now.newer is not None and approved.newer is None):
+    rechecked = _approve(context, _current(context), options)
+    if context.journal.state != before.state or (rechecked.newer is not None and approved.newer is None):
         raise _changed_since(before.plan.run)
-    return now
+    return rechecked
 
 
 def _changed_since(run: str) -> Refused:
     return Refused(
-        f"run {run} or its cluster has changed since the question was asked",
+        f"run {run} or its cluster changed while requorum was waiting for confirmation",
         code="not-confirmed",
         changed=NOT_REMOVED,
         hint="rerun this command",
@@ -296,61 +322,83 @@ def _changed_since(run: str) -> Refused:
 def _gate_state(
     context: Context, without: Sequence[str], current: Sequence[Holding], later: Sequence[run_order.LaterRun]
 ) -> bool:
-    """Refuse a run that can still be resumed or rolled back. Return whether it is unfinished, but superseded on every host."""
+    """Return whether the run is unfinished but superseded on every host.
+
+    Raises Refused if the run is unfinished and can still be resumed or rolled back.
+    """
     journal, run = context.journal, context.plan.run
-    left = [member.host for member in rollback.open_members(journal)]
+    pending_hosts = [member.host for member in rollback.open_members(journal)]
     if journal.state in (journals.FINISHED, journals.ROLLED_BACK):
         return False
-    if journal.state == journals.ROLLING_BACK and set(left) <= set(without):
+    if journal.state == journals.ROLLING_BACK and set(pending_hosts) <= set(without):
         return False
-    found = None if context.plan.switches else superseded.by_run(context, later) or superseded.by_data(context, current)
-    if found is not None and not found.rest:
+    supersession = (
+        None if context.plan.switches else superseded.by_run(context, later) or superseded.by_data(context, current)
+    )
+    if supersession is not None and not supersession.rest:
         return True
-    hint = hints.hint(journal) if found is None else superseded.refusal(run, found).hint
-    if found is None and records.is_partly_back(journal):
-        hint += f"; if {', '.join(left)} is gone for good: {_command(run, left)}"
-    raise Refused(f"run {run} is {records.state_of(journal)}", code="run-unfinished", changed=NOT_REMOVED, hint=hint)
+    hint = hints.hint(journal) if supersession is None else superseded.refusal(run, supersession).hint
+    if supersession is None and records.is_partly_back(journal):
+        hint += f"; if you have permanently lost {', '.join(pending_hosts)}, run `{_command(run, pending_hosts)}`"
+    raise Refused(
+        f"run {run} cannot be cleaned up yet (state: {records.state_of(journal)})",
+        code="run-unfinished",
+        changed=NOT_REMOVED,
+        hint=hint,
+    )
 
 
 def _gate_absent(journal: Journal, without: Sequence[str]) -> None:
-    silent = {name: why for name, why in journal.absent.items() if name not in without}
-    if silent:
+    unreachable = {name: reason for name, reason in journal.absent.items() if name not in without}
+    if unreachable:
         raise Unreachable(
-            "; ".join(f"{name}: {why}" for name, why in silent.items()),
+            "; ".join(f"{name}: {reason}" for name, reason in unreachable.items()),
             changed=NOT_REMOVED,
-            hint=f"rerun this command when it is back; if it is gone for good: {_command(journal.plan.run, [*journal.absent])}",
+            hint="rerun this command when every host is reachable; if the missing hosts are permanently lost, "
+            f"run `{_command(journal.plan.run, [*journal.absent])}`",
         )
 
 
 def _gate_members(context: Context, *, abandoned: bool, take_over: bool) -> None:
-    """Refuse while a member is fenced by this run, or locked by any. An abandoned run's own lock goes with it."""
+    """Raise Refused if a member is fenced by this run or locked by any run.
+
+    An abandoned run's own lock is allowed, because the cleanup releases it.
+    """
     journal, run = context.journal, context.plan.run
     for member in data_extent.reachable(context):
         host = context.host(member)
         if kinds.of(member.deployment).fenced_by(host, member.deployment) == run:
             raise Refused(
-                f"{member.name} is still fenced by this run ({member.why or 'left behind'})",
+                f"{member.name} is still fenced by this run ({member.why or 'the fence was never lifted'})",
                 code="member-fenced",
                 hint=hints.hint(journal)
                 if journal.plan.switches
-                else "its disk may be all there is: replace the member, or roll back, before cleaning up",
+                else (
+                    "replace the member or roll back before cleaning up, because the member's disk may hold the "
+                    "only copy of its data"
+                ),
             )
-        held = lock.read(host, member)
-        if abandoned and held.get("run") == run:
+        lock_info = lock.read(host, member)
+        if abandoned and lock_info.get("run") == run:
             lock.gate_take(host, member, run, take_over=take_over, command="cleanup")
-        elif held and not (is_power_run(held["run"]) and lock.abandoned(host, member, held)):
-            quoted = quote(str(held.get("run")))
+        elif lock_info and not (is_power_run(lock_info["run"]) and lock.abandoned(host, member, lock_info)):
+            quoted = quote(str(lock_info.get("run")))
             raise Refused(
                 f"{member.name} is locked by run {quoted}",
                 code="other-run-active",
-                hint="requorum fence --lift removes the lock; then rerun this command"
-                if held["run"] == run and member.host in journal.left_out
-                else f"requorum resume {quoted}, or requorum rollback {quoted}",
+                hint="run `requorum fence --lift` to remove the lock, then rerun this command"
+                if lock_info["run"] == run and member.host in journal.left_out
+                else (
+                    f"run `requorum resume {quoted}` to continue that run, or `requorum rollback {quoted}` to undo it"
+                ),
             )
 
 
 def _gate_services(context: Context) -> None:
-    """Refuse while a host that was left out still has this run's fences: only its journal shows that they may be lifted."""
+    """Raise Refused if this run still fences services on a host that it skipped.
+
+    The cleanup would delete the journal, which is the only evidence that those fences are safe to lift.
+    """
     journal = context.journal
     if journal.plan.switches:
         return  # a startup lifts those fences without the journal
@@ -364,30 +412,33 @@ def _gate_services(context: Context) -> None:
                     f"kubelet or the control plane on {host.name} is still fenced by this run",
                     code="member-fenced",
                     changed=NOT_REMOVED,
-                    hint="requorum fence --lift starts them again; then rerun this command",
+                    hint="run `requorum fence --lift` to restart the fenced services, then rerun this command",
                 )
 
 
 def _gate_old_data(context: Context) -> None:
-    """What is left of a rollback may be all there is: refuse to remove old data that was not put back."""
+    """Raise Refused if a rollback did not move all the old data back, because that data may be the only copy."""
     for member in data_extent.reachable(context):
-        for folder, _ in trees_of(member, context.plan.run, "old"):
-            if context.host(member).call(files.names_in, Path(folder)):
+        for directory, _ in trees_of(member, context.plan.run, "old"):
+            if context.host(member).call(files.names_in, Path(directory)):
                 raise Refused(
-                    f"{folder} still holds {member.name}'s old data, although the run was rolled back",
+                    f"{directory} still holds {member.name}'s old data, although the run was rolled back",
                     code="old-data-left",
                     changed=NOT_REMOVED,
-                    hint="look at it: put it back by hand, or move it to where you want it, then type the command again",
+                    hint="inspect the old data and either restore it manually or move it elsewhere, then rerun "
+                    "this command",
                 )
 
 
-def _newer_refusal(approved: _Approved, found: NewerData) -> Refused:
+def _newer_refusal(approved: _Approved, newer: NewerData) -> Refused:
     run = approved.context.plan.run
-    hint = f"to delete it anyway: {_command(run, approved.without)} {FLAG}"
-    if approved.rolled_back and any(Path(place.path).name == data_extent.ROLLED_BACK for place in found.locations):
-        hint = f"to bring it back: requorum rollback {run} --undo; {hint}"
+    hint = f"run `{_command(run, approved.without)} {FLAG}` to delete the data anyway"
+    if approved.rolled_back and any(
+        Path(location.path).name == data_extent.ROLLED_BACK for location in newer.locations
+    ):
+        hint = f"run `requorum rollback {run} --undo` to restore the data, or {hint}"
     return Refused(
-        f"run {run} keeps data that the cluster may lack, in {_where(found)}: {found.why}",
+        f"run {run} has data in {_where(newer)} that may be missing from the cluster: {newer.why}",
         code="newer-data",
         changed=NOT_REMOVED,
         hint=hint,
@@ -398,36 +449,42 @@ def _command(run: str, without: Sequence[str]) -> str:
     return shellwords.requorum("cleanup", run, *(word for host in without for word in ("--without", host)))
 
 
-def _where(found: NewerData) -> str:
-    return ", ".join(map(str, found.locations))
+def _where(newer: NewerData) -> str:
+    return ", ".join(map(str, newer.locations))
 
 
 def _announcement(approved: _Approved) -> list[str]:
     plan = approved.context.plan
-    what = "the data that it had restored" if approved.rolled_back else "the old data"
-    what = "its directories on the hosts" if plan.switches else what
-    return [f"Run {plan.run}: this permanently deletes {what} and the run's snapshots.", *_may_lack(approved.newer)]
+    contents = "the restored data that was rolled back" if approved.rolled_back else "the old data"
+    contents = "its directories on the hosts" if plan.switches else contents
+    return [
+        f"Cleaning up run {plan.run} will permanently delete its snapshots and {contents}.",
+        *_may_lack(approved.newer),
+    ]
 
 
 def _announcement_of_remains(remains: Remains) -> list[str]:
-    text = f"Run {remains.run}: this permanently deletes its remaining files on {', '.join(remains.hosts)}."
+    text = f"Cleaning up run {remains.run} will permanently delete its remaining files on {', '.join(remains.hosts)}."
     return [text, *_may_lack(remains.newer)]
 
 
-def _may_lack(found: NewerData | None) -> list[str]:
-    if found is None:
+def _may_lack(newer: NewerData | None) -> list[str]:
+    if newer is None:
         return []
-    return [f"  The cluster may lack some of it: {found.why}.", *(f"    {place}" for place in found.locations)]
+    return [
+        f"  Some of this data may be missing from the cluster: {newer.why}.",
+        *(f"    {location}" for location in newer.locations),
+    ]
 
 
 def _announcement_of_all(
     cluster: str, approved: Sequence[_Approved], remains: Sequence[Remains], skipped: Sequence[NotCleaned]
 ) -> str:
     count = len(approved) + len(remains)
-    lines = [f"Cleaning up {count} of {count + len(skipped)} selected runs of {cluster}."]
-    lines += [line for each in remains for line in _announcement_of_remains(each)]
-    lines += [line for each in approved for line in _announcement(each)]
-    lines += [f"Run {each.run} stays: {each.refusal.message}" for each in skipped]
+    lines = [f"Cleaning up {count} of {count + len(skipped)} selected runs for cluster {cluster}."]
+    lines += [line for leftover in remains for line in _announcement_of_remains(leftover)]
+    lines += [line for run in approved for line in _announcement(run)]
+    lines += [f"Skipping run {entry.run}: {entry.refusal.message}" for entry in skipped]
     return "\n".join(lines)
 
 
@@ -435,7 +492,7 @@ def _delete(approved: _Approved, options: _Options) -> Cleaned:
     context = approved.context
     journal, plan = context.journal, context.plan
     if not (journal.folder / "plan.json").exists():
-        raise UsageError(f"there is no run {plan.run} here")
+        raise UsageError(f"run {plan.run} was not found on this machine")
     if approved.abandoned:
         _release(context, take_over=options.take_over)
     if journal.state == journals.FINISHED and not plan.switches:
@@ -452,7 +509,7 @@ def _delete(approved: _Approved, options: _Options) -> Cleaned:
 
 
 def _release(context: Context, *, take_over: bool) -> None:
-    """Remove an abandoned run's locks, and its fences of kubelet and the control plane: no rollback will do it."""
+    """Release an abandoned run's locks and its kubelet and control plane fences, since it will never be rolled back."""
     run = context.plan.run
     locked = [
         member for member in data_extent.reachable(context) if lock.read(context.host(member), member).get("run") == run
@@ -467,13 +524,13 @@ def _release(context: Context, *, take_over: bool) -> None:
 
 
 def _remove(context: Context) -> tuple[str, ...]:
-    """Remove the run's directories. Return the files that stay, as ``HOST: PATH``."""
+    """Remove the run's directories, and return the files that were preserved as ``HOST: PATH`` strings."""
     kept, run = [], context.plan.run
     for member in data_extent.reachable(context):
         host, dirs = context.host(member), (Path(member.place.data_dir), Path(member.place.wal_dir))
-        for folder in dict.fromkeys(place_of(member, run) for place_of in (work_of, snap_work_of, wal_work_of)):
-            kept += [f"{member.host}: {path}" for path in host.call(cleanup.remove_run, Path(folder), *dirs)]
-            host.call(files.remove_made, Path(folder).parent / lock.BUSY)
-            host.call(files.remove_if_empty, Path(folder).parent)
+        for directory in dict.fromkeys(place_of(member, run) for place_of in (work_of, snap_work_of, wal_work_of)):
+            kept += [f"{member.host}: {path}" for path in host.call(cleanup.remove_run, Path(directory), *dirs)]
+            host.call(files.remove_made, Path(directory).parent / lock.BUSY)
+            host.call(files.remove_if_empty, Path(directory).parent)
         kinds.of(member.deployment).remove_set_aside(host, member.deployment, run)
     return tuple(kept)

@@ -1,7 +1,7 @@
-"""Delete what a host still keeps of a run that was cleaned up while the host was down.
+"""Delete a run's remaining files from hosts that were down when the run was cleaned up.
 
-Most members no longer have the run's plan, and one host's copy is not trusted. So the paths come from a survey, in which each
-host speaks only for itself.
+Most members no longer have the run's plan, and a single host's copy cannot be trusted. The paths therefore come from a
+survey, in which each host reports only its own files.
 """
 
 import contextlib
@@ -32,7 +32,13 @@ NOT_REMOVED = "nothing was removed"
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Remains:
-    """A run's files on the hosts of ``members``. The hosts in ``left`` were not read. ``cluster`` is the current name."""
+    """The files of a run that remain on hosts that missed its cleanup.
+
+    - ``cluster``: the cluster's current name
+    - ``members``: the members whose hosts still have the files
+    - ``left``: the hosts that were skipped or unreachable
+    - ``newer``: the data that may be missing from the cluster, if any
+    """
 
     run: str
     cluster: str
@@ -43,43 +49,50 @@ class Remains:
 
     @property
     def hosts(self) -> tuple[str, ...]:
-        """The hosts on which files are deleted."""
+        """The hosts that have files to delete."""
         return tuple(member.host for member in self.members)
 
 
 def find(run: str, world: ClusterAccess, without: Sequence[str]) -> Remains | None:
-    """Survey the hosts, and return :func:`in_survey`."""
+    """Survey all hosts except those in ``without``, and return the files that a run's cleanup missed, or None."""
     return in_survey(run, world, surveys.judged(surveys.survey_hosts(world, (), without, in_full=False)), without)
 
 
 def in_survey(run: str, world: ClusterAccess, judged: SurveyAndVerdict, without: Sequence[str]) -> Remains | None:
-    """Return what is left of a run, or None unless most members have forgotten it and some host keeps its plan."""
+    """Use the survey in ``judged`` to find the files that a run's cleanup missed, ignoring the hosts in ``without``.
+
+    Return None unless most members have no record of the run and at least one host still has its plan.
+    """
     survey, blockers = judged.survey, Blockers(world, judged)
-    standing = blockers.standing(run)
-    gone = [names.of_survey(survey).host(name, "--without") for name in without]
-    members = tuple(member for member in survey.members if member.host in standing.hosts and member.host not in gone)
-    if not standing.forgotten or not members:
+    run_state = blockers.standing(run)
+    excluded = [names.of_survey(survey).host(name, "--without") for name in without]
+    members = tuple(
+        member for member in survey.members if member.host in run_state.hosts and member.host not in excluded
+    )
+    if not run_state.forgotten or not members:
         return None
     return Remains(
         run=run,
         cluster=judged.verdict.cluster,
         members=members,
-        left=tuple(dict.fromkeys([*gone, *(host.name for host in survey.hosts if host.unreachable)])),
-        newer=_newer(run, blockers, members, gone),
+        left=tuple(dict.fromkeys([*excluded, *(host.name for host in survey.hosts if host.unreachable)])),
+        newer=_newer(run, blockers, members, excluded),
         blockers=blockers,
     )
 
 
 def gate(remains: Remains) -> None:
-    """Refuse while the run has a fence or a lock anywhere, or another run has locked a host with its files."""
+    """Raise Refused if the run may still hold a fence or lock, or if another run has locked a host that has its files."""
     for item in remains.blockers.items():
-        own = item.run == remains.run
-        if item.host and (own or (item.kind == "lock" and item.host in remains.hosts)):
+        same_run = item.run == remains.run
+        if item.host and (same_run or (item.kind == "lock" and item.host in remains.hosts)):
             raise Refused(
                 f"{item.host}: {item.what}" + (f" ({item.run})" if item.run else ""),
                 code="member-fenced" if item.kind == "fence" else "other-run-active",
                 changed=NOT_REMOVED,
-                hint=f"first run: {item.command}" if item.command else "let that run end, then rerun this command",
+                hint=f"run `{item.command}` first"
+                if item.command
+                else "wait for that run to finish, then rerun this command",
             )
     for member in remains.members:
         if isinstance(member.deployment, Unknown):
@@ -92,49 +105,59 @@ def gate(remains: Remains) -> None:
 
 
 def delete(remains: Remains) -> Cleaned:
-    """Delete the run's pins and files. The directory with the plan goes last, so an interrupted cleanup can be repeated."""
+    """Delete the run's image pins and files. The plan is deleted last, so that an interrupted cleanup can be retried."""
     run, kept = remains.run, []
     for member in remains.members:
         assert member.layout
         assert member.known_deployment
-        host, place = remains.blockers.world.connections[member.host], member.layout
+        host, layout = remains.blockers.world.connections[member.host], member.layout
         if traces.runs_pods(remains.blockers.survey, member.host):
             pin_images.unpin(host, run)
         kinds.of(member.known_deployment).remove_set_aside(host, member.known_deployment, run)
-        for work in reversed(traces.work_dirs(place)):
-            stays = host.call(cleanup.remove_run, work / run, Path(place.data_dir), Path(place.wal_dir))
-            kept += [f"{member.host}: {path}" for path in stays]
-            host.call(files.remove_made, work / lock.BUSY)
-            host.call(files.remove_if_empty, work)
+        for work_dir in reversed(traces.work_dirs(layout)):
+            preserved = host.call(cleanup.remove_run, work_dir / run, Path(layout.data_dir), Path(layout.wal_dir))
+            kept += [f"{member.host}: {path}" for path in preserved]
+            host.call(files.remove_made, work_dir / lock.BUSY)
+            host.call(files.remove_if_empty, work_dir)
     return Cleaned(
         run=run, rolled_back=False, kept=tuple(kept), left=remains.left, newer=remains.newer, only_on=remains.hosts
     )
 
 
-def _newer(run: str, blockers: Blockers, members: Sequence[MemberEvidence], gone: Sequence[str]) -> NewerData | None:
-    """Return the data that the cluster may lack: all of it, unless this machine's record of the run proves otherwise."""
+def _newer(
+    run: str, blockers: Blockers, members: Sequence[MemberEvidence], excluded: Sequence[str]
+) -> NewerData | None:
+    """Return the run's data that may be missing from the cluster, or None if there is none.
+
+    All of the data is assumed to be missing unless this machine's record of the run shows otherwise.
+    """
     data = tuple(location for member in members for location in _data(run, blockers.world, member))
     if not data:
         return None
-    why = "the other members no longer know this run, so nothing proves that the cluster includes this"
+    reason = (
+        "the other members no longer have a record of this run, so requorum cannot confirm that the cluster has "
+        "this data"
+    )
     with contextlib.suppress(RequorumError, OSError):
-        world = blockers.world
-        journal = records.finished_journal(run, world.connections, hosts.absent(world.connections, gone))
+        access = blockers.world
+        journal = records.finished_journal(run, access.connections, hosts.absent(access.connections, excluded))
         if journal is not None:
-            context = run_hosts.context_of(journal, world.where)
+            context = run_hosts.context_of(journal, access.where)
             if set(data) <= set(newer_data.kept_data(context)):
                 return newer_data.find(
                     context, data_extent.current(context, verify=True), run_order.later_runs(journal)
                 )
-    return NewerData(cause="undetermined", why=why, locations=data)
+    return NewerData(cause="undetermined", why=reason, locations=data)
 
 
-def _data(run: str, world: ClusterAccess, member: MemberEvidence) -> list[Location]:
-    """Return the run's snapshots on a member's host, and its data dirs that are not empty."""
+def _data(run: str, access: ClusterAccess, member: MemberEvidence) -> list[Location]:
+    """Return the locations of the run's snapshots and non-empty data dirs on a member's host."""
     assert member.layout
-    host = world.connections[member.host]
+    host = access.connections[member.host]
     paths = [
-        work / run / name for work in traces.work_dirs(member.layout) for name in host.call(files.names_in, work / run)
+        work_dir / run / name
+        for work_dir in traces.work_dirs(member.layout)
+        for name in host.call(files.names_in, work_dir / run)
     ]
     return [
         Location(host=member.host, path=str(path))

@@ -16,11 +16,15 @@ MAX_PEM_BYTES = 32 << 10
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class EtcdAuth:
-    """Where the credentials come from. A password or certificate given here overrides etcdctl's variables.
+    """The sources of etcd credentials. An explicit password or certificate overrides etcdctl's environment variables.
 
-    ``user`` defaults to the name in ``ETCDCTL_USER``, then to root. ``cert`` and ``key`` are read on this machine if they are
-    here, and else on each member's host. ``prompt`` returns the password of the user that it is given. It is called if ``ask`` is
-    set, or if a user is named without a password. If ``optional``, credentials that cannot be read are reported and ignored.
+    - ``user``: the etcd user; defaults to the name in ``ETCDCTL_USER``, then to root
+    - ``password``, ``password_file``: the password, or a file that contains it
+    - ``cert``, ``key``: a client certificate and key, read from this machine if present, otherwise from each host
+    - ``prompt``: returns the password for a given user; called if ``ask`` is set or a named user has no password
+    - ``optional``: warn and continue if the credentials cannot be read
+
+    Raises UsageError if the fields conflict.
     """
 
     user: str = ""
@@ -37,11 +41,14 @@ class EtcdAuth:
 
 
 def resolve(auth: EtcdAuth, environ: Mapping[str, str]) -> Credentials | None:
-    """Return the credentials, or None if there are none. Raises UsageError, whose text never includes a secret."""
+    """Return the credentials from ``auth`` or ``environ``, or None if neither has any.
+
+    Raises UsageError if they are incomplete or invalid. The error message never includes a secret.
+    """
     if auth.cert:
         return _certificate(auth.cert, auth.key, optional=False)
     env_user, env_password = environ.get("ETCDCTL_USER", ""), environ.get("ETCDCTL_PASSWORD", "")
-    # With ETCDCTL_PASSWORD set, etcdctl takes all of NAME:PASSWORD for the name. Messages would then show a password.
+    # If ETCDCTL_PASSWORD is set, etcdctl treats NAME:PASSWORD as the name. Always split it, so no message leaks it.
     env_user, _, inline_password = env_user.partition(":")
     user = auth.user or env_user or "root"
     password = read_password(auth.password_file) if auth.password_file else auth.password
@@ -50,12 +57,13 @@ def resolve(auth: EtcdAuth, environ: Mapping[str, str]) -> Credentials | None:
     if not password and auth.prompt and (auth.ask or auth.user or env_user):
         password = auth.prompt(user)
     if "\0" in password or len(os.fsencode(password)) > MAX_PASSWORD_BYTES:
-        raise UsageError(f"the etcd password has a NUL character, or is longer than {MAX_PASSWORD_BYTES} bytes")
+        raise UsageError(f"the etcd password contains a NUL character or is longer than {MAX_PASSWORD_BYTES} bytes")
     if password:
         return Credentials(user=user, password=password)
     if auth.user or auth.ask:
         raise UsageError(
-            f"no password for the etcd user {user}", hint="use --etcd-password-file FILE, or set ETCDCTL_PASSWORD"
+            f"no password was given for etcd user {user}",
+            hint="use `--etcd-password-file FILE`, or set ETCDCTL_PASSWORD",
         )
     cert, key = environ.get("ETCDCTL_CERT"), environ.get("ETCDCTL_KEY")
     return _certificate(cert, key, optional=True) if cert and key else None
@@ -64,8 +72,8 @@ def resolve(auth: EtcdAuth, environ: Mapping[str, str]) -> Credentials | None:
 def _check_options(auth: EtcdAuth) -> None:
     if ":" in auth.user or not auth.user.isprintable():
         raise UsageError(
-            "--etcd-user takes only a name: other users of this machine can read a command line",
-            hint="supply the password with --etcd-password-file FILE or --ask-etcd-pass",
+            "--etcd-user accepts only a user name, because other users on this machine can see the command line",
+            hint="supply the password with `--etcd-password-file FILE` or `--ask-etcd-pass`",
         )
     if bool(auth.cert) != bool(auth.key):
         raise UsageError("--etcd-cert and --etcd-key must be used together")
@@ -76,7 +84,10 @@ def _check_options(auth: EtcdAuth) -> None:
 
 
 def read_password(path: Path) -> str:
-    """Return the one line of a password file. A byte order mark and line ends are dropped; spaces are kept."""
+    """Read a password from a file, stripping any byte order mark and trailing newlines but preserving spaces.
+
+    Raises UsageError if the file is unreadable, too large, or not a single line of text.
+    """
     raw = _read(path, MAX_PASSWORD_BYTES)
     try:
         text = raw.decode("utf-16" if raw.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)) else "utf-8-sig")
@@ -84,7 +95,7 @@ def read_password(path: Path) -> str:
         raise UsageError(f"{path}: the password file is not UTF-8 text") from None
     password = text.rstrip("\r\n")
     if not password or any(character in password for character in "\r\n\0"):
-        raise UsageError(f"{path}: a password file must hold the password as its only line")
+        raise UsageError(f"{path}: the password file must contain exactly one non-empty line")
     return password
 
 
@@ -104,7 +115,7 @@ def _read_start(path: Path, size: int) -> bytes:
 
 
 _read_pipe = functools.cache(_read_start)
-"""A pipe can be read only once, and a command may open its hosts several times."""
+"""A cached reader for pipes, which can be read only once even if a command connects to its hosts several times."""
 
 
 def _certificate(cert: str, key: str, *, optional: bool) -> Credentials:
@@ -115,12 +126,12 @@ def _certificate(cert: str, key: str, *, optional: bool) -> Credentials:
     except UsageError:
         if not optional:
             raise
-        pem = ""  # etcdctl reports the fault if the certificate is ever needed
+        pem = ""  # etcdctl reports the error if the certificate is ever needed
     return Credentials(cert=os.path.abspath(cert), key=os.path.abspath(key), pem=pem, optional=optional)
 
 
 def _key_pair(cert: Path, key: Path) -> str:
-    """Return a certificate chain and its key as one PEM text; raises UsageError unless they belong together."""
+    """Return a certificate chain and its key as one PEM string. Raises UsageError if they are invalid or do not match."""
     from cryptography import exceptions, x509  # slow to import
     from cryptography.hazmat.primitives import serialization
 
@@ -134,5 +145,5 @@ def _key_pair(cert: Path, key: Path) -> str:
     except (ValueError, TypeError, exceptions.UnsupportedAlgorithm):
         raise UsageError(f"{key}: not an unencrypted PEM private key") from None
     if private.public_key() != public:
-        raise UsageError(f"{key} is not the key of {cert}")
+        raise UsageError(f"private key {key} does not match certificate {cert}")
     return b"\n".join(dict.fromkeys((chain, secret))).decode("ascii", "ignore").replace("\0", "")

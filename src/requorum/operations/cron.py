@@ -1,4 +1,4 @@
-"""Check that the jobs in this user's crontab find requorum. cron's PATH lacks the directories that pipx and uv install to."""
+"""Check that the current user's cron jobs can find requorum. cron's PATH omits the pipx and uv install directories."""
 
 import os
 import re
@@ -10,10 +10,10 @@ from requorum.hosts.system import commands
 from requorum.verdict.model import Finding, Level
 
 _MINIMAL_PATH = "/usr/bin:/bin"
-"""What every cron searches. Some distributions add the rest of ``programs.PATH``."""
+"""The PATH that every cron implementation searches. Some distributions add the other directories in ``commands.PATH``."""
 _PATH_SETTING = re.compile(r"PATH\s*=(.*)")
 _JOB = re.compile(r"(?:@\w+|[\d*]\S*(?:\s+\S+){4})\s+(?:(?!PATH=)\w+=\S*\s+)*((?:(?:~|\$HOME)?/[\w./-]*)?\brequorum)\s")
-"""A job that starts with the program. One that sets its own PATH, or uses a wrapper, is not judged."""
+"""The pattern for a cron job that runs requorum directly. Jobs that set their own PATH or use a wrapper do not match."""
 
 
 def findings() -> list[Finding]:
@@ -30,7 +30,7 @@ def findings() -> list[Finding]:
 
 
 def judge(crontab: str) -> Iterator[Finding]:
-    """Yield a finding for each job that would not start. Raises OSError."""
+    """Yield a finding for each requorum job in the ``crontab`` text that may fail to start. Raises OSError."""
     path = ""
     for number, line in enumerate(map(str.strip, crontab.split("\n")), 1):
         if setting := _PATH_SETTING.match(line):
@@ -41,7 +41,7 @@ def judge(crontab: str) -> Iterator[Finding]:
                 certain = launchers.fault(LocalConnection(), command, path or commands.PATH)
                 level: Level = "warning" if certain else "info"
                 text = (
-                    f"line {number} of the crontab {'will' if certain else 'may'} not run: {fault}; "
-                    "run `crontab -e` and give the program's full path"
+                    f"line {number} of the crontab {'will' if certain else 'may'} not run: {fault}; run "
+                    "`crontab -e` and use the full path to requorum"
                 )
                 yield Finding(code="cron-misconfigured", level=level, subject="this machine", text=text, name="cron")

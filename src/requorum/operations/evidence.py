@@ -1,4 +1,4 @@
-"""Everything that a post-mortem needs of a run, in one file, and nothing secret."""
+"""Collect a run's plan, journals and server logs into one archive for a post-mortem. The archive contains no secrets."""
 
 import io
 import tarfile
@@ -23,20 +23,24 @@ from requorum.survey.member import status
 
 LINES = 5000
 LOG_BYTES = 1 << 20
-README = """Evidence of a requorum run, for a post-mortem. It holds no key and no value of etcd, no certificate and no key file.
+README = """Post-mortem evidence from a requorum run. It contains no etcd keys or values, certificates or private keys.
 
-plan.json          what was to be done, and why
-journal.jsonl      what was done, a line before each action and one after it
-survey.json        what the disks said before (and the verdict), where it was kept
-HOST/journal.jsonl the host's own copy of its part
-HOST/etcd.log      the last lines of etcd there
-HOST/now.json      member, process and units as they are now
+plan.json          the planned steps and the reasons for them
+journal.jsonl      the actions taken, with one line before and one after each action
+survey.json        the state of the disks before the run, and the verdict (if saved)
+HOST/journal.jsonl the host's copy of its part of the journal
+HOST/etcd.log      the end of the host's etcd server log
+HOST/now.json      the state of the member and its systemd units when this archive was created
 """
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Collected:
-    """A file with so many files in it; ``missing`` says of which hosts nothing could be had, and why."""
+    """A summary of an evidence archive.
+
+    - ``files``: the number of files in the archive at ``path``
+    - ``missing``: the hosts from which nothing could be collected, as ``HOST: REASON``
+    """
 
     path: str
     files: int
@@ -44,11 +48,9 @@ class Collected:
 
 
 def collect(run: str, at: HostSelection, target: Path) -> Collected:
-    """Collect plan, journal, survey and logs of a run into a new file; raises UsageError where it is there already."""
+    """Write a run's plan, journals, survey and server logs to the archive ``target``. Raises UsageError if it exists."""
     if target.exists():
-        raise UsageError(
-            f"{target} exists already", hint="requorum overwrites nothing: choose another name with --save"
-        )
+        raise UsageError(f"{target} already exists", hint="choose a different file name with `--save FILE`")
     with recover.opened(run, at) as journal:
         assert journal.connections is not None
         parts = {"README": README.encode()}
@@ -63,7 +65,7 @@ def collect(run: str, at: HostSelection, target: Path) -> Collected:
                 continue
             parts.update({f"{host}/{name}": raw for name, raw in part.items()})
     if not files.create_exclusively(target.absolute(), _packed(run, parts)):
-        raise UsageError(f"{target} exists already")
+        raise UsageError(f"{target} already exists")
     return Collected(path=str(target), files=len(parts), missing=tuple(missing))
 
 
@@ -71,7 +73,7 @@ def _of_hosts(journal: Journal) -> dict[str, "dict[str, bytes] | str"]:
     plan, connections = journal.plan, journal.connections
     assert connections is not None
 
-    def one(member: PlanMember) -> "dict[str, bytes] | str":
+    def collect_or_error(member: PlanMember) -> "dict[str, bytes] | str":
         if member.host in journal.absent:
             return journal.absent[member.host]
         try:
@@ -79,35 +81,39 @@ def _of_hosts(journal: Journal) -> dict[str, "dict[str, bytes] | str"]:
         except (RequorumError, commands.ProgramError, OSError) as err:
             return str(err)
 
-    return dict(zip((member.host for member in plan.members), parallel_map(one, plan.members), strict=True))
+    return dict(
+        zip((member.host for member in plan.members), parallel_map(collect_or_error, plan.members), strict=True)
+    )
 
 
 def _of_host(plan: Plan, member: PlanMember, connections: Connections) -> dict[str, bytes]:
     host = connections[member.host]
-    found: dict[str, bytes] = {}
-    beside = Path(work_of(member, plan.run)) / "journal.jsonl"
-    if host.call(files.there, beside):
-        found["journal.jsonl"] = host.call(files.read_file, beside)
-    now: dict[str, Any] = {"endpoint": member.config.endpoint}
-    written = kinds.of(member.deployment).own_log(host, member.deployment, LINES)
-    found.update({name: redaction.without_keys(text).encode() for name, text in written.items()})
+    contents: dict[str, bytes] = {}
+    journal_path = Path(work_of(member, plan.run)) / "journal.jsonl"
+    if host.call(files.there, journal_path):
+        contents["journal.jsonl"] = host.call(files.read_file, journal_path)
+    state: dict[str, Any] = {"endpoint": member.config.endpoint}
+    server_logs = kinds.of(member.deployment).own_log(host, member.deployment, LINES)
+    contents.update({name: redaction.without_keys(text).encode() for name, text in server_logs.items()})
     if member.deployment.supervised:
-        now["units"] = [
+        state["units"] = [
             {"unit": unit.name, "active": unit.active, "sub": unit.sub, "fenced_by": unit.fenced_by}
             for unit in host.call(systemd.show, [*dict.fromkeys((*member.deployment.units, *gather.SERVICES))])
             if unit.there
         ]
-    up = status.answers(host, member.config.endpoint)
-    now["status"] = msgspec.to_builtins(status.ask(host, member.config, member.tools)) if up else "nothing listens"
-    found["now.json"] = msgspec.json.format(msgspec.json.encode(now), indent=1)
-    return found
+    listening = status.answers(host, member.config.endpoint)
+    state["status"] = (
+        msgspec.to_builtins(status.ask(host, member.config, member.tools)) if listening else "nothing listens"
+    )
+    contents["now.json"] = msgspec.json.format(msgspec.json.encode(state), indent=1)
+    return contents
 
 
 def _packed(run: str, parts: dict[str, bytes]) -> bytes:
-    out = io.BytesIO()
-    with tarfile.open(fileobj=out, mode="w:gz") as packed:
+    buffer = io.BytesIO()
+    with tarfile.open(fileobj=buffer, mode="w:gz") as archive:
         for name, raw in sorted(parts.items()):
             info = tarfile.TarInfo(f"requorum-{run}/{name}")
             info.size, info.mode = len(raw), 0o600
-            packed.addfile(info, io.BytesIO(raw))
-    return out.getvalue()
+            archive.addfile(info, io.BytesIO(raw))
+    return buffer.getvalue()

@@ -1,4 +1,4 @@
-"""Stop the bleeding, think later: nothing can start etcd, or what writes to it, until the fences are lifted."""
+"""Set and lift manual fences, which keep etcd and the services that write to it from starting."""
 
 import contextlib
 import time
@@ -34,7 +34,10 @@ Target = MemberEvidence | HostEvidence
 
 
 class _EtcdKeptError(Exception):
-    """A lift has ``released`` what it may on a host, but etcd stays fenced: ``run`` ended without it."""
+    """Raised when etcd must stay fenced because ``run`` ended without this member.
+
+    ``released`` lists the other things that were released on the host.
+    """
 
     def __init__(self, run: str, released: Sequence[str]) -> None:
         super().__init__(run)
@@ -42,26 +45,35 @@ class _EtcdKeptError(Exception):
 
 
 def fence(world: ClusterAccess, operator: Operator, *, powered_off: Sequence[str] = ()) -> Fences:
-    """Stop etcd and what writes to it on every host, and keep it from starting, after a reboot too; proven by trying. What
-    goes wrong on one host stops no other: see its row."""
-    judged = surveys.judged(surveys.survey_hosts(world, (), powered_off, in_full=False))
-    alive, verdict = gates.living(judged.survey), judged.verdict
-    well = verdict.kind in (model.HEALTHY, model.REPLACE_MEMBERS)
-    if alive or well:
-        _gate_alive(verdict.cluster, verdict.summary if well else who_leads(alive), operator)
-    name = next(iter(_own(judged.survey)), f"{BY_HAND}{plans.new_run()}")
-    rows = _everywhere(world, _targets(judged.survey), partial(_fence, name))
+    """Stop etcd and the services that write to it on every host, and keep them from starting, even after a reboot.
+
+    Each etcd fence is verified by trying to start etcd. Hosts in ``powered_off`` are skipped. A failure on one host is
+    reported in the result and does not affect the others.
+
+    Raises Refused if the cluster is live and the operator does not confirm, and Unreachable if no host responds.
+    """
+    assessment = surveys.judged(surveys.survey_hosts(world, (), powered_off, in_full=False))
+    serving, verdict = gates.living(assessment.survey), assessment.verdict
+    has_quorum = verdict.kind in (model.HEALTHY, model.REPLACE_MEMBERS)
+    if serving or has_quorum:
+        _gate_alive(verdict.cluster, verdict.summary if has_quorum else who_leads(serving), operator)
+    name = next(iter(_own(assessment.survey)), f"{BY_HAND}{plans.new_run()}")
+    rows = _everywhere(world, _targets(assessment.survey), partial(_fence, name))
     return Fences(lifted=False, hosts=tuple(rows))
 
 
 def lift(
     world: ClusterAccess, *, powered_off: Sequence[str] = (), run: str = "", options: Sequence[str] = ()
 ) -> Fences:
-    """Take the fences of an earlier :func:`fence` away again, and start what ran before; one host after another, so that
-    members that check each other as they start do not wait for each other. Also release a host that missed the end of a run.
+    """Lift the fences set by :func:`fence` and restart the services. Also release hosts that missed the end of a run.
 
-    With ``run``, remove only what that run left, even if the members no longer know it. Refused while it is unfinished.
-    ``options`` name the hosts in the suggested commands.
+    Starts are staggered, so that members that check their peers at startup do not block each other.
+
+    - ``powered_off``: hosts or members that are known to be powered off
+    - ``run``: release only this run's fences, locks and image pins, even if the members have no record of it
+    - ``options``: command-line options that select these hosts, to append to suggested commands
+
+    Raises Refused if ``run`` is unfinished, belongs to another cluster, or is a manual fence.
     """
     survey = surveys.survey_hosts(world, (), powered_off, in_full=False)
     blockers = Blockers(world, surveys.judged(survey), options)
@@ -77,22 +89,26 @@ def lift(
 
 
 def _manual(blockers: Blockers) -> tuple[str, ...]:
-    """Return the manual fences to lift. If no member has one, an earlier lift ended halfway: then all but other clusters'."""
+    """Return the names of the manual fences to lift.
+
+    If no member has a manual fence, an earlier lift was interrupted. In that case, return every manual fence that does
+    not belong to another cluster.
+    """
     manual = {fence.run for fence in blockers.fences if fence.run.startswith(BY_HAND)}
     return _own(blockers.survey) or tuple(run for run in manual if not blockers.is_neighbours(run))
 
 
 def _gate_abandoned(blockers: Blockers, run: str) -> None:
     if not journal.is_run_name(run):
-        raise UsageError(f"{run!r} is not the name of a run", hint="requorum status lists them")
+        raise UsageError(f"{run!r} is not a valid run ID", hint="run `requorum status` to list the runs")
     blockers.note_neighbours([run])
     if blockers.is_unfinished(run) or blockers.is_neighbours(run) or run.startswith(BY_HAND):
         command = blockers.releasing(run, "")
         raise Refused(
-            f"{run} is {blockers.origin(run)}: its fences are not lifted this way",
+            f"--run cannot lift the fences of {run}, which were set by {blockers.origin(run)}",
             code="run-unfinished",
             changed="nothing was changed",
-            hint=f"run: {command}" if command else "let it end",
+            hint=f"run `{command}` instead" if command else "wait for the run to finish",
         )
 
 
@@ -101,12 +117,14 @@ def _lift_run(survey: Survey, run: str, connection: Connection, target: Target) 
     if traces.runs_pods(survey, connection.name) and run in traces.pins(connection):
         pin_images.unpin(connection, run)
         released.append("the image pins")
-    return f"released {', '.join(released)}" if released else "that run left nothing here"
+    return f"released {', '.join(released)}" if released else "the run left nothing to release on this host"
 
 
 def _own(survey: Survey) -> tuple[str, ...]:
-    """The names of the fences by hand that members of this cluster have. What else is fenced on their hosts by another name is
-    another cluster's, which needs kubelet and the API servers stopped as well."""
+    """Return the names of the manual fences on this cluster's members.
+
+    A manual fence with any other name belongs to another cluster, which also needs kubelet and the API servers stopped.
+    """
     runs = [member.known_deployment.fenced_by for member in survey.members if member.known_deployment]
     return tuple(dict.fromkeys(run for run in runs if run.startswith(BY_HAND)))
 
@@ -116,46 +134,48 @@ def _targets(survey: Survey) -> list[Target]:
 
 
 def _gate_alive(cluster: str, summary: str, operator: Operator) -> None:
-    text = f"this cluster is alive: {summary}; fencing it would take it down"
+    text = f"fencing would take down a live cluster: {summary}"
     if not operator.yes and not operator.attended:
-        raise Refused(text, code="cluster-live", hint=f"if you mean it: --yes --confirm {quote(cluster)}")
+        raise Refused(
+            text, code="cluster-live", hint=f"add `--yes --confirm {quote(cluster)}` to fence the cluster anyway"
+        )
     operator.gate(text, cluster)
 
 
 def _everywhere(
-    world: ClusterAccess, targets: Sequence[Target], act: Callable[[Connection, Target], str], apart: float = 0.0
+    access: ClusterAccess, targets: Sequence[Target], action: Callable[[Connection, Target], str], stagger: float = 0.0
 ) -> list[FenceRow]:
-    """Act on all hosts at once, or so many seconds apart; what goes wrong on one stops no other."""
+    """Run ``action`` on all hosts in parallel, ``stagger`` seconds apart, and return each host's result or error."""
 
-    def on(number: int, target: Target) -> FenceRow:
-        time.sleep(apart * number)
+    def run_on_host(number: int, target: Target) -> FenceRow:
+        time.sleep(stagger * number)
         name = target.host if isinstance(target, MemberEvidence) else target.name
         try:
-            return FenceRow(host=name, ok=True, what=act(world.connections[name], target))
+            return FenceRow(host=name, ok=True, what=action(access.connections[name], target))
         except _EtcdKeptError as kept:
-            done = f"released {', '.join(kept.released)}; " if kept.released else ""
-            what = f"{done}etcd stays fenced, because run {kept.run} ended without it"
-            return FenceRow(host=name, ok=False, what=what, kept_by=kept.run, released=kept.released)
+            prefix = f"released {', '.join(kept.released)}; " if kept.released else ""
+            description = f"{prefix}etcd stays fenced because run {kept.run} ended without this member"
+            return FenceRow(host=name, ok=False, what=description, kept_by=kept.run, released=kept.released)
         except Unreachable as err:
             return FenceRow(host=name, ok=False, what=f"unreachable: {err.message}")
         except Locked as err:
-            return FenceRow(host=name, ok=False, what=f"{err.message}; see {err.hint}")
+            return FenceRow(host=name, ok=False, what=f"{err.message}; {err.hint}")
         except (RequorumError, OSError) as err:
             return FenceRow(host=name, ok=False, what=str(err))
 
-    return parallel_map(lambda numbered: on(*numbered), enumerate(targets))
+    return parallel_map(lambda numbered: run_on_host(*numbered), enumerate(targets))
 
 
 def _gate_locked(connection: Connection, member: MemberEvidence) -> None:
     if member.layout and connection.call(files.there, Path(member.layout.work) / "lock.json"):
         with contextlib.suppress(RequorumError):
             if is_power_run(lock.read_at(connection, Path(member.layout.work) / "lock.json").get("run", "")):
-                return  # a shutdown or a startup lifts no fence but its own
-        raise Locked(f"{member.name} is locked by a run, which has fenced it already", hint="requorum status")
+                return  # a shutdown or a startup lifts only its own fences
+        raise Locked(f"{member.name} is already locked and fenced by a run", hint="run `requorum status` for details")
 
 
 def _fence(run: str, connection: Connection, target: Target) -> str:
-    notes = []
+    affected = []
     if isinstance(target, MemberEvidence):
         _gate_locked(connection, target)
     if isinstance(target, HostEvidence) or not isinstance(target.deployment, Unknown):
@@ -165,24 +185,27 @@ def _fence(run: str, connection: Connection, target: Target) -> str:
         connection.call(systemd.fence, [service.unit for service in services], run, shared=True)
         if _on_systemd(target):
             controlplane.stop(connection, pods)
-        notes += [pod.program for pod in pods if not pod.fenced_by]
-        notes += [service.unit.removesuffix(".service") for service in services if not service.fenced_by]
+        affected += [pod.program for pod in pods if not pod.fenced_by]
+        affected += [service.unit.removesuffix(".service") for service in services if not service.fenced_by]
     if isinstance(target, HostEvidence):
-        return f"fenced {', '.join(notes) or 'nothing'}"
+        return f"fenced {', '.join(affected) or 'nothing'}"
     if isinstance(target.deployment, Unknown):
         raise RequorumError(target.deployment.unknown)
-    kind = kinds.of(target.deployment)
-    by = kind.fenced_by(connection, target.deployment)
-    kind.fence(connection, target.deployment, by or run)
-    folders = [Path(folder) for folder in dict.fromkeys((target.data_dir, target.wal_dir)) if folder]
-    kind.stop(connection, target.deployment, folders)
+    driver = kinds.of(target.deployment)
+    fenced_by = driver.fenced_by(connection, target.deployment)
+    driver.fence(connection, target.deployment, fenced_by or run)
+    directories = [Path(directory) for directory in dict.fromkeys((target.data_dir, target.wal_dir)) if directory]
+    driver.stop(connection, target.deployment, directories)
     etcd = target.binaries.etcd if target.binaries else "etcd"
-    kind.prove_fence(connection, target.deployment, Path(etcd), folders)
-    return f"fenced {', '.join(['etcd', *notes])}" if not by else f"fenced already by {by}"
+    driver.prove_fence(connection, target.deployment, Path(etcd), directories)
+    return f"fenced {', '.join(['etcd', *affected])}" if not fenced_by else f"already fenced by {fenced_by}"
 
 
 def _release_leftovers(is_finished: leftover_fences.IsFinished, connection: Connection, target: Target) -> list[str]:
-    """Remove what finished runs left on a host, except etcd's fence, and return what was released."""
+    """Release the locks and service fences that finished runs left on a host, and return their names.
+
+    Raises _EtcdStillFencedError if such a run has also fenced etcd, because that fence must stay.
+    """
     released = leftover_fences.release(connection, is_finished) if _on_systemd(target) else []
     if isinstance(target, HostEvidence) or target.known_deployment is None:
         return released
@@ -198,43 +221,49 @@ def _release_leftovers(is_finished: leftover_fences.IsFinished, connection: Conn
 
 
 def _lift(names: Sequence[str], is_finished: leftover_fences.IsFinished, connection: Connection, target: Target) -> str:
-    """Lift the fences of these names."""
-    notes = _release_leftovers(is_finished, connection, target)
+    """Lift the manual fences in ``names`` on one host, and return a description of the result."""
+    affected = _release_leftovers(is_finished, connection, target)
 
-    def lifted(fences: Sequence[str]) -> list[str]:
+    def matching(fences: Sequence[str]) -> list[str]:
         return [fence for fence in fences if fence in names]
 
-    # Looked at first: to put a static pod back takes kubelet's fence away as well, and kubelet is to be started all the same.
+    # List the services first: restoring a static pod also lifts kubelet's fence, but kubelet must still be started.
     services = gather.services_of(connection) if _on_systemd(target) else ()
     if isinstance(target, MemberEvidence):
         _gate_locked(connection, target)
         if isinstance(target.deployment, Unknown):
             raise RequorumError(target.deployment.unknown)
-        kind = kinds.of(target.deployment)
-        by = kind.fenced_by(connection, target.deployment)
-        if run := held_by(by):
-            raise RequorumError(f"see requorum status; the partial rollback of run {run} keeps it fenced")
-        if by and not by.startswith(BY_HAND):
-            raise RequorumError(f"it is fenced by run {by}: requorum rollback {quote(by)}")
-        if by:
-            wanted = target.deployment.wanted
-            kind.put_back(connection, target.deployment, by)
-            if wanted and target.binaries:
-                kind.start(connection, target.deployment, Path(target.binaries.etcd))
-            by_hand = "" if target.deployment.supervised else " (start it as you did before: nothing here does)"
-            notes.append(f"etcd{by_hand}")
+        driver = kinds.of(target.deployment)
+        fenced_by = driver.fenced_by(connection, target.deployment)
+        if run := held_by(fenced_by):
+            raise RequorumError(
+                f"etcd is fenced by the partial rollback of run {run}; run `requorum status` for details"
+            )
+        if fenced_by and not fenced_by.startswith(BY_HAND):
+            raise RequorumError(
+                f"etcd is fenced by run {fenced_by}; run `requorum rollback {quote(fenced_by)}` to undo that run"
+            )
+        if fenced_by:
+            should_start = target.deployment.wanted
+            driver.put_back(connection, target.deployment, fenced_by)
+            if should_start and target.binaries:
+                driver.start(connection, target.deployment, Path(target.binaries.etcd))
+            advice = "" if target.deployment.supervised else " (not managed by a supervisor, so start it manually)"
+            affected.append(f"etcd{advice}")
     if _on_systemd(target):
-        ours = [service for service in services if lifted(service.fences)]
-        for service in ours:
-            connection.call(systemd.unfence, [service.unit], lifted(service.fences))
-        connection.call(systemd.start, [service.unit for service in reversed(ours) if service.wanted], wait=False)
-        notes += [service.unit.removesuffix(".service") for service in ours]
-        pods = [pod for pod in gather.pods_of(connection) if lifted(pod.fences)]
+        fenced_services = [service for service in services if matching(service.fences)]
+        for service in fenced_services:
+            connection.call(systemd.unfence, [service.unit], matching(service.fences))
+        connection.call(
+            systemd.start, [service.unit for service in reversed(fenced_services) if service.wanted], wait=False
+        )
+        affected += [service.unit.removesuffix(".service") for service in fenced_services]
+        pods = [pod for pod in gather.pods_of(connection) if matching(pod.fences)]
         for pod in pods:
-            for name in lifted(pod.fences):
+            for name in matching(pod.fences):
                 controlplane.give_back(connection, [pod], name)
-        notes += [pod.program for pod in pods]
-    return f"released {', '.join(notes)}" if notes else "it was not fenced"
+        affected += [pod.program for pod in pods]
+    return f"released {', '.join(affected)}" if affected else "the host was not fenced"
 
 
 def _on_systemd(target: Target) -> bool:

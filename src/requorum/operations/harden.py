@@ -1,7 +1,7 @@
-"""Set ``initial-cluster-state`` to ``existing``, member by member, while the cluster serves.
+"""Set ``initial-cluster-state`` to ``existing`` on a running cluster, one member at a time.
 
-etcd reads that setting only when it starts without a log, so nothing needs a restart; but kubelet restarts a static pod for any
-change of its manifest. Each change is one file replaced by rename: after an interruption the same command does the rest.
+etcd reads this setting only when it starts without a WAL, so it needs no restart. However, kubelet restarts a static
+pod whenever its manifest changes. Each change is an atomic rename, so an interrupted command can be rerun.
 """
 
 import time
@@ -28,12 +28,12 @@ from requorum.verdict import model
 from requorum.verdict.checks import settings
 
 ALONE = "/run/requorum-harden.lock"
-"""Held on every host while pods are restarted: two operators must not take a member down each."""
+"""The lock held on every host during pod restarts, so that two operators cannot take down two members at once."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Hardened:
-    """What became of one host's member; ``ok``: it was changed."""
+    """The result of hardening one member. ``ok`` is true if the setting was changed, and ``what`` describes the outcome."""
 
     host: str
     ok: bool
@@ -41,65 +41,74 @@ class Hardened:
 
 
 def harden(world: ClusterAccess, operator: Operator, *, restart: bool = False) -> Iterator[Hardened]:
-    """Yields what became of each member that said ``new``. ``restart``: static pods are changed too, one at a time.
+    """Change ``initial-cluster-state`` from ``new`` to ``existing``, and yield a result for each member that had
+    ``new``.
 
-    Raises Refused unless every member serves; StoppedMidway where a change fails.
+    Static pods are changed only if ``restart`` is true, and then one at a time. Raises Refused unless every member is
+    serving, Locked if a run holds a member's lock, and StoppedMidway if a change fails.
     """
-    judged, run = _healthy(world), f"harden-{plans.new_run()}"
+    assessment, run = _healthy(world), f"harden-{plans.new_run()}"
     members = []
-    for seen in check.founding(judged.survey):
-        if why := readiness.not_understood(seen) or settings.refusal(judged.survey, [seen])[0]:
+    for evidence in check.founding(assessment.survey):
+        if reason := readiness.not_understood(evidence) or settings.refusal(assessment.survey, [evidence])[0]:
             raise Refused(
-                f"{seen.name} is not changed: {why}",
+                f"cannot change the configuration of {evidence.name}: {reason}",
                 code="start-blocked",
                 changed="nothing was changed",
-                hint="put that right first",
+                hint="fix the problem, then rerun this command",
             )
-        members.append(recover.planned_member(seen, "keep", "", judged.survey, "", run))
-        _gate_free(world.connections[seen.host], members[-1])
-    wanted = [member for member in members if restart or not _restarts(member)]
-    voters = sum(one.status is not None and not one.status.learner for one in judged.survey.members)
-    if wanted:
-        operator.gate(_question(wanted, voters), judged.verdict.cluster)
-    if any(map(_restarts, wanted)):
-        for name in sorted(one.host for one in judged.survey.members):
+        members.append(recover.planned_member(evidence, "keep", "", assessment.survey, "", run))
+        _gate_free(world.connections[evidence.host], members[-1])
+    selected = [member for member in members if restart or not _restarts(member)]
+    voters = sum(member.status is not None and not member.status.learner for member in assessment.survey.members)
+    if selected:
+        operator.gate(_question(selected, voters), assessment.verdict.cluster)
+    if any(map(_restarts, selected)):
+        for name in sorted(member.host for member in assessment.survey.members):
             world.connections[name].hold(ALONE)
     for member in members:
-        if member not in wanted:
+        if member not in selected:
             yield Hardened(
-                host=member.host, ok=False, what="not changed: kubelet would restart its pod; --restart allows that"
+                host=member.host,
+                ok=False,
+                what="skipped because kubelet would restart the etcd pod; use `--restart` to allow the restart",
             )
             continue
         if _restarts(member):
-            _healthy(world, "nothing but what is said above")
+            _healthy(world, "only the changes listed above were made")
         _gate_free(world.connections[member.host], member)
         try:
             _change(world, member, run)
         except (RequorumError, OSError, KeyboardInterrupt) as err:
             raise StoppedMidway(
                 f"{member.name}: {str(err) or 'interrupted'}",
-                changed=f"no data; {', '.join(member.deployment.files)} on {member.host} says either new or existing",
-                hint="requorum check shows how it stands; once all serve, requorum harden does the rest",
+                changed="no data was changed; initial-cluster-state may be either 'new' or 'existing' in "
+                f"{', '.join(member.deployment.files)} on {member.host}",
+                hint="run `requorum check` to see the cluster's state; once all members are serving, rerun "
+                "`requorum harden` to finish",
             ) from err
-        how = "its pod was restarted, and serves" if _restarts(member) else "nothing was restarted"
-        yield Hardened(host=member.host, ok=True, what=f"initial-cluster-state is existing now; {how}")
+        detail = "the etcd pod was restarted and is serving" if _restarts(member) else "nothing was restarted"
+        yield Hardened(host=member.host, ok=True, what=f"initial-cluster-state is now 'existing'; {detail}")
 
 
-def _healthy(world: ClusterAccess, changed: str = "nothing was changed") -> SurveyAndVerdict:
-    judged = surveys.judged(surveys.survey_hosts(world, in_full=False))
-    if judged.verdict.kind != model.HEALTHY or judged.verdict.unsurveyed:
+def _healthy(access: ClusterAccess, changed: str = "nothing was changed") -> SurveyAndVerdict:
+    assessment = surveys.judged(surveys.survey_hosts(access, in_full=False))
+    if assessment.verdict.kind != model.HEALTHY or assessment.verdict.unsurveyed:
         raise Refused(
-            f"not every member is seen to serve: {judged.verdict.summary}",
+            f"cannot confirm that every member is serving: {assessment.verdict.summary}",
             code="not-all-serving",
             changed=changed,
-            hint="requorum survey says what to do; a recovery changes this setting by itself",
+            hint="run `requorum survey` to see what to do; a recovery sets initial-cluster-state automatically",
         )
-    return judged
+    return assessment
 
 
 def _gate_free(host: Connection, member: PlanMember) -> None:
-    if held := lock.read(host, member):
-        raise Locked(f"{member.name} is locked by run {held.get('run')}", hint="let it end first: requorum runs")
+    if lock_info := lock.read(host, member):
+        raise Locked(
+            f"{member.name} is locked by run {lock_info.get('run')}",
+            hint="wait for that run to finish; use `requorum runs` to see its state",
+        )
 
 
 def _restarts(member: PlanMember) -> bool:
@@ -107,39 +116,42 @@ def _restarts(member: PlanMember) -> bool:
 
 
 def _question(members: list[PlanMember], voters: int) -> str:
-    text = f"initial-cluster-state becomes existing on {', '.join(member.host for member in members)}."
+    text = f"initial-cluster-state will be set to 'existing' on {', '.join(member.host for member in members)}."
     if not any(map(_restarts, members)):
-        return f"{text} Nothing is restarted."
-    cost = "the API server beside it is cut off" if voters >= 3 else "THE CLUSTER IS DOWN"
-    return f"{text} kubelet restarts etcd for that, on one host at a time: {cost} until it is back, about a minute."
+        return f"{text} Nothing will be restarted."
+    impact = "the API server on that host will lose access to etcd" if voters >= 3 else "THE CLUSTER WILL BE DOWN"
+    return f"{text} kubelet will restart etcd on one host at a time. During each restart, {impact} for about a minute."
 
 
-def _change(world: ClusterAccess, member: PlanMember, run: str) -> None:
-    """Change it, read it back as its next start would, and only then let the original go."""
-    host, kind = world.connections[member.host], kinds.of(member.deployment)
-    before = _pids(host, folders_of(member))
-    kind.amend(host, member.deployment, run, {"initial-cluster-state": "existing"})
-    now = kind.read_config(host, kinds.find(host, member.deployment.named) or member.deployment)
-    if now != replace(member.config, state="existing", settings=now.settings, hazards=now.hazards):
-        kind.put_back(host, member.deployment, run)
-        raise RequorumError("its configuration did not read back as it should, and was put back")
+def _change(access: ClusterAccess, member: PlanMember, run: str) -> None:
+    """Update a member's configuration, and keep the original file until the change has been verified."""
+    host, driver = access.connections[member.host], kinds.of(member.deployment)
+    old_pids = _pids(host, folders_of(member))
+    driver.amend(host, member.deployment, run, {"initial-cluster-state": "existing"})
+    updated = driver.read_config(host, kinds.find(host, member.deployment.named) or member.deployment)
+    if updated != replace(member.config, state="existing", settings=updated.settings, hazards=updated.hazards):
+        driver.put_back(host, member.deployment, run)
+        raise RequorumError(
+            "the updated configuration did not have the expected settings, so the original was restored"
+        )
     deadline = time.monotonic() + prove.HEALTH_SECONDS
-    while _restarts(member) and (reason := _not_back(host, member, before)):
+    while _restarts(member) and (reason := _not_back(host, member, old_pids)):
         if time.monotonic() > deadline:
-            kind.put_back(host, member.deployment, run)
+            driver.put_back(host, member.deployment, run)
             raise RequorumError(
-                f"its new pod did not serve within {prove.HEALTH_SECONDS:.0f} s ({reason}); its manifest was put back"
+                f"the new etcd pod was not serving after {prove.HEALTH_SECONDS:.0f} s ({reason}); the original "
+                "manifest was restored"
             )
         time.sleep(0.5)
-    kind.remove_set_aside(host, member.deployment, run)
+    driver.remove_set_aside(host, member.deployment, run)
 
 
 def _not_back(host: Connection, member: PlanMember, old_pids: set[int]) -> str:
-    """Return why a restarted member does not serve yet, or an empty string."""
+    """Return why a restarted member is not serving yet, or an empty string if it is serving."""
     if old_pids & _pids(host, folders_of(member)):
-        return "the old etcd is still running"
+        return "the old etcd process is still running"
     return health.check(host, member.config, lambda: binaries.find(host, member.deployment, member.config)).reason
 
 
-def _pids(host: Connection, folders: list[Path]) -> set[int]:
-    return {holder.pid for holder in host.call(processes.holders_of, folders)}
+def _pids(host: Connection, directories: list[Path]) -> set[int]:
+    return {holder.pid for holder in host.call(processes.holders_of, directories)}

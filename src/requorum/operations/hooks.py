@@ -1,4 +1,4 @@
-"""Run the after-recovery hooks of a finished run that failed, or never ran."""
+"""Run the failed or pending after-recovery hooks of a finished run."""
 
 from requorum.errors import UsageError
 from requorum.inventory.hooks import ANSIBLE_VARIABLE, KEY
@@ -14,25 +14,28 @@ from requorum.run.state import takeover
 def run_hooks(
     run: str, at: HostSelection, operator: Operator, *, repeat: bool = False, ready_seconds: float = 30.0
 ) -> Hooks:
-    """Run the inventory's hooks from the first one that has not succeeded; with ``repeat``, run all of them.
+    """Run the inventory's hooks for a finished run, starting at the first that has not succeeded.
 
-    Waits ``ready_seconds`` for one API server. A run of another machine is fetched from the hosts if ``at`` names them.
+    - ``at``: the inventory, also used to fetch a run that was started on another machine
+    - ``repeat``: also rerun the hooks that have already succeeded
+    - ``ready_seconds``: maximum time to wait for one API server to become ready
+
     Raises UsageError unless the run is a finished recovery or startup and the inventory has hooks.
     """
     if not journals.known_here(run) and at.given:
-        with hosts.opened(at) as world:
-            takeover.fetch(run, world.inventory, world.connections, world.programs.folder if world.programs else "")
-            origin.remember(run, world.inventory)
+        with hosts.opened(at) as access:
+            takeover.fetch(run, access.inventory, access.connections, access.programs.folder if access.programs else "")
+            origin.remember(run, access.inventory)
     plan = journals.load_plan(run)
     if plan.kind in ("replace member", "shutdown"):
         raise UsageError(
-            f"run {run} is of the kind '{plan.kind}'; hooks follow only a recovery or a startup",
-            hint="requorum runs lists the runs",
+            f"run {run} is a '{plan.kind}' run, but hooks apply only to recoveries and startups",
+            hint="run `requorum runs` to list the runs",
         )
     inventory = after_recovery.inventory_of(plan, at)
     if not inventory.after_recovery.hooks:
         raise UsageError(
-            f"{inventory.path} has no hooks for the cluster {inventory.cluster}",
-            hint=f"list them under {KEY}, or in the Ansible variable {ANSIBLE_VARIABLE}",
+            f"{inventory.path} defines no hooks for cluster {inventory.cluster}",
+            hint=f"define hooks under {KEY}, or in the Ansible variable {ANSIBLE_VARIABLE}",
         )
     return after_recovery.run(plan, inventory, at, operator, need_all=False, wait=ready_seconds, repeat=repeat)

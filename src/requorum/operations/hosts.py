@@ -1,4 +1,4 @@
-"""Which hosts an operation is about, the ways to them, and etcd's programs on this machine."""
+"""Select the hosts for an operation, connect to them, and find the etcd binaries on this machine."""
 
 import contextlib
 import os
@@ -23,23 +23,29 @@ from requorum.inventory import find
 from requorum.inventory.inventory import Inventory
 from requorum.operations.credentials import EtcdAuth, resolve
 
-if TYPE_CHECKING:  # hosts are opened before the rest is loaded
+if TYPE_CHECKING:  # deferred, so that connecting to the hosts can start sooner
     from requorum.procedures.model import Plan
 
 WAIT_STEP = 2.0
 ALL = "all"
-"""The name that stands for all clusters of an inventory."""
+"""The cluster name that selects every cluster in an inventory."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class HostSelection:
-    """Which hosts, how they are reached, and where etcd's programs lie.
+    """The hosts to operate on, and the settings for connecting to them.
 
-    ``typed``: the inventory was named on the command line, not by a variable. ``wait`` is how long hosts that do not answer yet
-    are waited for, in seconds. ``password`` is asked for once, when the hosts are opened: sudo's on the hosts. ``user`` and
-    ``key`` are ssh's where the inventory has none. ``cluster`` is another than the inventory's main one. ``accept`` is asked
-    whether host keys that nobody has recorded are the right ones; nobody is asked where it is None. ``tell`` is given notes on
-    the way. ``etcd_auth`` supplies the credentials for an etcd with authentication enabled.
+    - ``inventory_path``: the inventory to load
+    - ``hosts``: comma-separated hosts, to use instead of an inventory or to select from it
+    - ``user``, ``key``: the ssh user and private key, if the inventory sets none
+    - ``cluster``: the name of a cluster in the inventory; empty for the main cluster
+    - ``etcd_dir``: a directory of etcd binaries on this machine
+    - ``wait``: maximum seconds to wait for hosts that do not respond yet
+    - ``typed``: whether ``inventory_path`` came from the command line rather than an environment variable
+    - ``password``: returns the sudo password; called when the connections are opened
+    - ``accept``: shows unknown host keys and returns whether to trust them; None disables the prompt
+    - ``tell``: receives progress messages and warnings
+    - ``etcd_auth``: the credentials to use if etcd has authentication enabled
     """
 
     inventory_path: Path | None = None
@@ -57,18 +63,22 @@ class HostSelection:
 
     @property
     def given(self) -> bool:
-        """Whether hosts were named, on the command line or by a variable."""
+        """Whether an inventory or a list of hosts was specified."""
         return bool(self.inventory_path or self.hosts)
 
     def inventory(self) -> Inventory:
-        """The inventory that was named; of one that was typed together with hosts, only those hosts."""
-        named = self.inventory_path if self.typed or not self.hosts else None
-        return find.open_inventory(named, self.hosts, user=self.user, key=self.key, cluster=self.cluster)
+        """Load the selected inventory. If both ``hosts`` and an explicit inventory are given, keep only those hosts."""
+        path = self.inventory_path if self.typed or not self.hosts else None
+        return find.open_inventory(path, self.hosts, user=self.user, key=self.key, cluster=self.cluster)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ClusterAccess:
-    """The hosts of an inventory, and the ways to them; ``programs`` are etcd's on this machine, where needed."""
+    """A cluster's inventory and the connections to its hosts.
+
+    - ``programs``: the etcd binaries on this machine, or None if they are not needed
+    - ``where``: the host selection that was used to open the cluster
+    """
 
     inventory: Inventory
     connections: Connections
@@ -78,21 +88,24 @@ class ClusterAccess:
 
 @contextlib.contextmanager
 def opened(at: HostSelection, powered_off: Sequence[str] = ()) -> Iterator[ClusterAccess]:
-    """Open the hosts that were named; they are connected to when they are first asked something."""
+    """Load the inventory selected by ``at``, and yield access to its hosts. Connections are established on first use.
+
+    Hosts and members in ``powered_off`` are not waited for. Raises UsageError if the inventory is invalid.
+    """
     inventory = at.inventory()
     for note, names in _grouped(inventory.notes).items():
         at.tell(f"note: {abridged(names) + ': ' if names else ''}{note}")
     plain = any(not host.etcd.supervised for host in inventory.hosts)
     _require_linux_binaries(at, plain=plain)
-    programs = find_programs(at.etcd_dir, inventory) if plain or at.etcd_dir else None
+    local_binaries = find_programs(at.etcd_dir, inventory) if plain or at.etcd_dir else None
     addresses = {host.name: host.address for host in inventory.hosts}
     off = [*powered_off, *(host.name for host in inventory.hosts if host.member in powered_off)]
     with connected(addresses, at, off) as connections:
-        yield ClusterAccess(inventory=inventory, connections=connections, programs=programs, where=at)
+        yield ClusterAccess(inventory=inventory, connections=connections, programs=local_binaries, where=at)
 
 
 def each_cluster(at: HostSelection) -> list[HostSelection]:
-    """The cluster that was named; for :data:`ALL` each of the inventory's, the main one first."""
+    """Expand ``at`` into one selection per cluster, main cluster first. Only :data:`ALL` selects more than one."""
     if at.cluster != ALL:
         return [at]
     main = replace(at, cluster="").inventory()
@@ -101,30 +114,32 @@ def each_cluster(at: HostSelection) -> list[HostSelection]:
 
 @contextlib.contextmanager
 def opened_each(at: HostSelection, powered_off: Sequence[str] = ()) -> Iterator[list[ClusterAccess]]:
-    """Open the hosts for :func:`each_cluster`."""
+    """Open every cluster that ``at`` selects, and yield them as a list with the main cluster first."""
     with contextlib.ExitStack() as stack:
-        yield [stack.enter_context(opened(one, powered_off)) for one in each_cluster(at)]
+        yield [stack.enter_context(opened(selection, powered_off)) for selection in each_cluster(at)]
 
 
 @contextlib.contextmanager
 def of_plan(plan: "Plan", at: HostSelection, without: Sequence[str] = ()) -> Iterator[Connections]:
-    """Connections to the hosts of a plan: as its inventory says now, where one is named, else as it was planned. Nobody waits for
-    those that are to be done without."""
+    """Yield connections to a plan's hosts. Hosts in ``without`` are not waited for.
+
+    If ``at`` specifies an inventory, its addresses override those stored in the plan.
+    """
     addresses = {host.name: host.address for host in plan.hosts}
     addresses.update({member.host: plan.host(member.host).address for member in plan.members})
     if at.given:
-        named = {host.name: host.address for host in at.inventory().hosts}
-        addresses.update({name: address for name, address in named.items() if name in addresses})
+        current = {host.name: host.address for host in at.inventory().hosts}
+        addresses.update({name: address for name, address in current.items() if name in addresses})
     with connected(addresses, at, without) as connections:
         yield connections
 
 
 def absent(connections: Connections, without: Sequence[str] = ()) -> dict[str, str]:
-    """The hosts that do not answer, and those that are to be done without; each with the reason."""
+    """Return the hosts that are unreachable or listed in ``without``, each mapped to the reason."""
 
-    def why(name: str) -> str:
+    def absence_reason(name: str) -> str:
         if name in without:
-            return "left out (--without)"
+            return "excluded with --without"
         try:
             connections[name].call(net.clock)
         except RequorumError as err:
@@ -132,11 +147,14 @@ def absent(connections: Connections, without: Sequence[str] = ()) -> dict[str, s
         return ""
 
     names = connections.names()
-    return {name: reason for name, reason in zip(names, parallel_map(why, names), strict=True) if reason}
+    return {name: reason for name, reason in zip(names, parallel_map(absence_reason, names), strict=True) if reason}
 
 
 def programs_of_plan(plan: "Plan", at: HostSelection) -> Binaries | None:
-    """etcd's programs on this machine that replace those of a plan, where they were named."""
+    """Return the local etcd binaries to use for a plan, or None if it needs none.
+
+    ``at.etcd_dir`` overrides the directory stored in the plan.
+    """
     plain = any(not member.deployment.supervised for member in plan.members)
     _require_linux_binaries(at, plain=plain)
     if at.etcd_dir:
@@ -146,39 +164,45 @@ def programs_of_plan(plan: "Plan", at: HostSelection) -> Binaries | None:
     return None
 
 
-def _require_linux_binaries(at: HostSelection, *, plain: bool) -> None:
-    """Refuse on macOS what needs etcd binaries that run both on this machine and on the hosts."""
+def _require_linux_binaries(selection: HostSelection, *, plain: bool) -> None:
+    """Raise an error on macOS if the same etcd binaries would have to run on both this machine and the hosts."""
     if plain:
         capabilities.require_linux("an inventory of plain etcd processes")
-    if at.etcd_dir:
+    if selection.etcd_dir:
         capabilities.require_linux(
             "--etcd-dir", "install the binaries on a host, or run this command on a Linux machine"
         )
 
 
 def find_programs(named: Path | None, of: Inventory | None) -> Binaries:
-    """etcd's programs: the folder that was named, else the inventory's, else the PATH."""
-    folder = named or (of.tools if of else None)
-    return binaries.find([str(folder)] if folder else os.environ.get("PATH", PATH).split(":"))
+    """Find the etcd binaries on this machine.
+
+    Use the directory ``named`` if given, otherwise the directory set in the inventory ``of``, otherwise PATH.
+    """
+    directory = named or (of.tools if of else None)
+    return binaries.find([str(directory)] if directory else os.environ.get("PATH", PATH).split(":"))
 
 
 def absolute_snapshots(named: Sequence[str], hosts: Sequence[str]) -> tuple[str, ...]:
-    """Snapshot files with their whole paths; raises UsageError for one that is not there."""
-    out = []
-    for place in (location(text, hosts) for text in named):
-        if place.host and not place.whole:
-            raise UsageError(f"{place}: give the whole path of a file on a host")
-        if not place.host and not Path(place.path).exists():
-            host, colon, path = place.path.partition(":")
+    """Convert the snapshot locations in ``named`` (``PATH`` or ``HOST:PATH``) to absolute form.
+
+    Raises UsageError if a local file is missing, a remote path is relative, or a host is not in ``hosts``.
+    """
+    paths = []
+    for snapshot in (location(text, hosts) for text in named):
+        if snapshot.host and not snapshot.whole:
+            raise UsageError(f"{snapshot}: a path on a remote host must be absolute")
+        if not snapshot.host and not Path(snapshot.path).exists():
+            host, colon, path = snapshot.path.partition(":")
             if colon and path.startswith("/") and "/" not in host:
-                raise UsageError(f"{place}: no host is called {host}", hint=f"known: {', '.join(hosts)}")
-            raise UsageError(f"{place}: there is no such file")
-        out.append(str(place) if place.host else str(Path(place.path).absolute()))
-    return tuple(out)
+                raise UsageError(f"{snapshot}: unknown host {host}", hint=f"known hosts: {', '.join(hosts)}")
+            raise UsageError(f"{snapshot}: no such file")
+        paths.append(str(snapshot) if snapshot.host else str(Path(snapshot.path).absolute()))
+    return tuple(paths)
 
 
 def _grouped(notes: Sequence[str]) -> dict[str, list[str]]:
-    """What an inventory's reading passed over, each said once with the hosts that it goes for."""
+    """Map each distinct inventory note to the hosts that it applies to, so that it is printed only once."""
     groups: dict[str, list[str]] = {}
     for note in notes:
         name, colon, text = note.partition(": ")
@@ -192,7 +216,10 @@ def _grouped(notes: Sequence[str]) -> dict[str, list[str]]:
 def connected(
     addresses: Mapping[str, Address], where: HostSelection, powered_off: Sequence[str] = ()
 ) -> Iterator[Connections]:
-    """Connections to some hosts; those that do not answer yet are waited for, where that is wanted."""
+    """Yield connections to ``addresses``, using the settings and credentials in ``where``.
+
+    Wait up to ``where.wait`` seconds for the hosts to respond, except those in ``powered_off``.
+    """
     with Connections(dict(addresses), where.password(), where.tell) as connections:
         try:
             credentials = resolve(where.etcd_auth, os.environ)
@@ -205,7 +232,7 @@ def connected(
             connections[name].credentials = credentials
         if where.accept is not None:
             known_hosts.record(
-                {name: each for name, each in addresses.items() if name not in powered_off}, where.accept
+                {name: address for name, address in addresses.items() if name not in powered_off}, where.accept
             )
         if where.wait:
             _wait(connections, [name for name in addresses if name not in powered_off], where)

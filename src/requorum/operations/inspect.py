@@ -1,4 +1,4 @@
-"""Any file of etcd's, read offline."""
+"""Inspect etcd's data files offline."""
 
 import itertools
 from pathlib import Path
@@ -16,11 +16,15 @@ from requorum.evidence.model import DbEvidence, Fault, LogEvidence, Unknown
 from requorum.survey.readers import data_dir, wal
 
 MOST_LISTED = 10_000
-"""So many unreadable indexes are listed one by one in JSON; it has them all as runs."""
+"""Maximum number of unreadable WAL indexes listed individually in the JSON. ``unreadable_runs`` has them all as ranges."""
 
 
 def inspect(path: Path, *, verify: bool) -> dict[str, Any]:
-    """What a data dir, a db, a WAL or a .snap file holds, and its ``damage``; raises RequorumError for anything else."""
+    """Describe the contents of a data dir, db, WAL or .snap file, including any damage.
+
+    If ``verify`` is true, read and check the whole db. Raises RequorumError if ``path`` is unreadable or of another
+    type.
+    """
     try:
         kind = datadir.kind_of(str(path))
         facts = _LOOK[kind](path, verify)
@@ -33,13 +37,20 @@ def inspect(path: Path, *, verify: bool) -> dict[str, Any]:
 def _data_dir(path: Path, verify: bool) -> dict[str, Any]:
     inner = datadir.inner_of(str(path))
     layout = datadir.layout_of(str(path), inner=inner)
-    db, log, tail = data_dir.read_member(layout.data_dir, layout.wal_dir, in_full=verify, inner=inner)
-    damage = [*_faults(db), *(log.faults if isinstance(log, LogEvidence) else ())]
-    for part in (db, log):
+    db, wal_evidence, replay = data_dir.read_member(layout.data_dir, layout.wal_dir, in_full=verify, inner=inner)
+    damage = [*_faults(db), *(wal_evidence.faults if isinstance(wal_evidence, LogEvidence) else ())]
+    for part in (db, wal_evidence):
         if isinstance(part, Unknown):
             damage.append(Fault(path=str(path), offset=0, kind="unreadable", detail=part.unknown))
     process = data_dir.read_process([layout.data_dir])
-    return {"db": db, "snapshot": _status(db), "log": log, "tail": tail, "process": process, "damage": damage}
+    return {
+        "db": db,
+        "snapshot": _status(db),
+        "log": wal_evidence,
+        "tail": replay,
+        "process": process,
+        "damage": damage,
+    }
 
 
 def _db(path: Path, verify: bool) -> dict[str, Any]:
@@ -54,23 +65,23 @@ def _faults(db: DbEvidence | Unknown) -> list[Fault]:
         return []
     gaps = db.status.gaps if db.status else ()
     lost = [
-        Fault(path=db.path, offset=0, kind="gap", detail=f"no record of revisions {run.first} to {run.last} is left")
-        for run in gaps
+        Fault(path=db.path, offset=0, kind="gap", detail=f"revisions {gap.first} to {gap.last} are missing")
+        for gap in gaps
     ]
     return [*db.faults, *lost]
 
 
 def _status(db: DbEvidence | Unknown) -> dict[str, Any] | None:
-    """What ``etcdutl snapshot status -w json`` prints; ``liveKeys`` is what 3.6 calls totalKey."""
+    """Return the fields of ``etcdutl snapshot status -w json``. ``liveKeys`` corresponds to ``totalKey`` in etcd 3.6."""
     if isinstance(db, Unknown) or db.status is None:
         return None
-    checked = db.status
+    status = db.status
     return {
-        "hash": int(checked.hash, 16),
-        "revision": checked.revision,
-        "totalKey": checked.total_keys,
-        "liveKeys": checked.live_keys,
-        "totalSize": checked.total_size,
+        "hash": int(status.hash, 16),
+        "revision": status.revision,
+        "totalKey": status.total_keys,
+        "liveKeys": status.live_keys,
+        "totalSize": status.total_size,
     }
 
 
@@ -82,23 +93,23 @@ def _wal_file(path: Path, _: bool) -> dict[str, Any]:
     return _log(waldir.read_segment(str(path)))
 
 
-def _log(log: Log) -> dict[str, Any]:
-    term, index = log.last
+def _log(contents: Log) -> dict[str, Any]:
+    term, index = contents.last
     return {
         "log": {
-            "segments": [segment.path for segment in log.segments],
-            "member_id": log.member_id,
-            "cluster_id": log.cluster_id,
-            "runs": [msgspec.to_builtins(run) for run in log.runs],
+            "segments": [segment.path for segment in contents.segments],
+            "member_id": contents.member_id,
+            "cluster_id": contents.cluster_id,
+            "runs": [msgspec.to_builtins(span) for span in contents.runs],
             "last_term": term,
             "last_index": index,
-            "commit": log.hard_state.commit if log.hard_state else 0,
-            "snapshots": [{"index": mark.index, "term": mark.term} for mark in log.marks],
-            "end": log.end,
-            "unreadable": list(itertools.islice(log.unreadable, MOST_LISTED)),
-            "unreadable_runs": [list(run) for run in log.unreadable.runs],
+            "commit": contents.hard_state.commit if contents.hard_state else 0,
+            "snapshots": [{"index": mark.index, "term": mark.term} for mark in contents.marks],
+            "end": contents.end,
+            "unreadable": list(itertools.islice(contents.unreadable, MOST_LISTED)),
+            "unreadable_runs": [list(span) for span in contents.unreadable.runs],
         },
-        "damage": [wal.fault(damage) for damage in log.damage],
+        "damage": [wal.fault(damage) for damage in contents.damage],
     }
 
 

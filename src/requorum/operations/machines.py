@@ -1,4 +1,4 @@
-"""The machines themselves: switched off in their order, and woken."""
+"""Power hosts off in a safe order, and power them on again."""
 
 import contextlib
 import os
@@ -28,77 +28,83 @@ from requorum.reasons import Reason, add_warnings
 from requorum.reports.power import Shutdown
 
 OFF_SECONDS = 180.0
-"""So long a wave of hosts may take to go: kubelet's graceful shutdown, and storage that is unmounted."""
+"""Maximum time for a group of hosts to power off, including kubelet's graceful shutdown and unmounting storage."""
 WAKE_SECONDS = 60.0
 LEAST_SECONDS = 2.0
 WAKE_PROCESSES = 64
-_STILL_ON = "it was told to, and still answers"
+_STILL_ON = "the host still responds after the power-off request"
 
 
 def silent(hosts: Sequence[Host], ask: Callable[[Host], object], seconds: float) -> dict[str, str]:
-    """Those of some hosts that do not answer a question in so many seconds, and why."""
+    """Call ``ask`` for each host, and return an error message for each host where it fails or exceeds ``seconds``."""
 
-    def why(host: Host) -> str:
+    def probe(host: Host) -> str:
         try:
             call_with_timeout(lambda: ask(host), seconds)
         except (RequorumError, OSError) as err:
             return str(err).removeprefix(f"{host.name}: ")
         return ""
 
-    return {host.name: reason for host, reason in zip(hosts, parallel_map(why, hosts), strict=True) if reason}
+    return {host.name: reason for host, reason in zip(hosts, parallel_map(probe, hosts), strict=True) if reason}
 
 
 def power_off(plan: Plan, connections: Connections, at: HostSelection, report: Shutdown, deadline: float) -> Shutdown:
-    """Switch a plan's hosts off, wave by wave, by a ``deadline`` on the monotonic clock. Returns the report with
-    what came of it."""
+    """Power off a plan's hosts one group at a time, and return ``report`` updated with the results.
+
+    ``deadline`` is a ``time.monotonic()`` value. Failures are reported as warnings.
+    """
     addresses = {host.name: host.address for host in plan.power.workers}
-    wanted = {*report.safe, *plan.power.shared, *(part.host for part in report.left)}
-    waves = [[name for name in wave if name in wanted] for wave in shutdown.waves(plan)]
+    targets = {*report.safe, *plan.power.shared, *(part.host for part in report.left)}
+    waves = [[name for name in wave if name in targets] for wave in shutdown.waves(plan)]
     faults: dict[str, str] = {}
-    own: list[str] = []
+    local_hosts: list[str] = []
     for number, wave in enumerate(waves):
-        at.tell(f"switching off {abridged(wave)}")
-        share = max((deadline - time.monotonic()) / (len(waves) - number), LEAST_SECONDS)
+        at.tell(f"powering off {abridged(wave)}")
+        budget = max((deadline - time.monotonic()) / (len(waves) - number), LEAST_SECONDS)
         if addresses.keys() >= set(wave):
-            faults |= _workers_off({name: addresses[name] for name in wave}, at.password(), share, own)
+            faults |= _workers_off({name: addresses[name] for name in wave}, at.password(), budget, local_hosts)
         else:
-            switch_off = partial(_off, seconds=min(OFF_SECONDS, share), own=own)
+            switch_off = partial(_off, seconds=min(OFF_SECONDS, budget), local_hosts=local_hosts)
             faults.update(zip(wave, parallel_map(switch_off, [connections[name] for name in wave]), strict=True))
-    if own:
-        with Connections({name: addresses[name] for name in own if name in addresses}, at.password(), at.tell) as extra:
+    if local_hosts:
+        with Connections(
+            {name: addresses[name] for name in local_hosts if name in addresses}, at.password(), at.tell
+        ) as extra:
             try:
-                machine.power_off((extra if own[0] in addresses else connections)[own[0]], later=True)
+                machine.power_off((extra if local_hosts[0] in addresses else connections)[local_hosts[0]], later=True)
             except (RequorumError, commands.ProgramError) as err:
-                faults |= dict.fromkeys(own, str(err))
-                own.clear()
+                faults |= dict.fromkeys(local_hosts, str(err))
+                local_hosts.clear()
     return add_warnings(
         replace(
             report,
             safe=tuple(name for name in report.safe if faults.get(name)),
-            off=tuple(name for name, why in faults.items() if not why and name not in own),
-            last=own[0] if own else "",
+            off=tuple(name for name, error in faults.items() if not error and name not in local_hosts),
+            last=local_hosts[0] if local_hosts else "",
         ),
         *(
-            Reason(code="host-not-off", subject=name, text=f"{name} was not seen to go off: {why}")
-            for name, why in faults.items()
-            if why
+            Reason(code="host-not-off", subject=name, text=f"could not confirm that {name} powered off: {error}")
+            for name, error in faults.items()
+            if error
         ),
     )
 
 
-def _off(host: Connection, *, seconds: float, own: list[str]) -> str:
-    """Switch a host off. Return why it was not seen to go, or an empty string."""
+def _off(host: Connection, *, seconds: float, local_hosts: list[str]) -> str:
+    """Power off a host. Return an empty string on success, or the reason why the power-off is unconfirmed."""
     deadline = time.monotonic() + seconds
     try:
-        return call_with_timeout(lambda: _await_disconnect(host, deadline) if _request_off(host, own) else "", seconds)
+        return call_with_timeout(
+            lambda: _await_disconnect(host, deadline) if _request_off(host, local_hosts) else "", seconds
+        )
     except (RequorumError, OSError, commands.ProgramError) as err:
         return str(err).removeprefix(f"{host.name}: ")
 
 
-def _request_off(host: Connection, own: list[str]) -> bool:
-    """Tell a host to switch off. If it is this machine, only add it to ``own`` and return False."""
+def _request_off(host: Connection, local_hosts: list[str]) -> bool:
+    """Request a power-off and return True. If the host is this machine, add it to ``local_hosts`` and return False."""
     if machine.is_this_one(host):
-        own.append(host.name)
+        local_hosts.append(host.name)
         return False
     with contextlib.suppress(Lost, commands.Killed):
         machine.power_off(host)
@@ -114,20 +120,22 @@ def _await_disconnect(host: Connection, deadline: float) -> str:
     return _STILL_ON
 
 
-def _workers_off(addresses: Mapping[str, Address], password: str, seconds: float, own: list[str]) -> dict[str, str]:
-    """Switch workers off within ``seconds``. Return for each why it was not seen to go, or an empty string.
+def _workers_off(
+    addresses: Mapping[str, Address], password: str, seconds: float, local_hosts: list[str]
+) -> dict[str, str]:
+    """Power off the workers within ``seconds``, and return an error message for each (empty on success).
 
-    If there are more workers than connections, waiting for one would delay the request to the next. All are then told
-    first, and polled afterwards.
+    If there are more workers than available connections, waiting for one would delay the request to the next. In that
+    case, send all the requests first and poll afterward.
     """
     deadline = time.monotonic() + seconds
     stay_connected = len(addresses) <= process_limit()
     faults: dict[str, str] = {}
 
     def job(host: Connection) -> str:
-        if not _request_off(host, own):
+        if not _request_off(host, local_hosts):
             return ""
-        faults[host.name] = "it was told to, and the time ran out"
+        faults[host.name] = "timed out after requesting the power-off"
         return _await_disconnect(host, time.monotonic() + OFF_SECONDS) if stay_connected else faults[host.name]
 
     results = sweep(addresses, job, password, deadline)
@@ -135,8 +143,8 @@ def _workers_off(addresses: Mapping[str, Address], password: str, seconds: float
     for name, result in results.items():
         if name not in faults or not isinstance(result, TimeoutError):
             faults[name] = str(result).removeprefix(f"{name}: ")
-    give_up = min(deadline, time.monotonic() + OFF_SECONDS)
-    while pending and time.monotonic() < give_up:
+    poll_deadline = min(deadline, time.monotonic() + OFF_SECONDS)
+    while pending and time.monotonic() < poll_deadline:
         for name, result in sweep(pending, lambda _: _STILL_ON, password, deadline).items():
             if isinstance(result, client.NoAnswer):
                 faults[name] = ""
@@ -144,41 +152,48 @@ def _workers_off(addresses: Mapping[str, Address], password: str, seconds: float
             elif isinstance(result, str):
                 faults[name] = result
             elif not isinstance(result, TimeoutError):
-                faults[name] = f"it was told to, but the check failed: {workers.describe(name, result)}"
-        time.sleep(min(max(give_up - time.monotonic(), 0), 1) if pending else 0)
+                faults[name] = (
+                    f"the power-off was requested, but checking the host failed: {workers.describe(name, result)}"
+                )
+        time.sleep(min(max(poll_deadline - time.monotonic(), 0), 1) if pending else 0)
     return {name: faults[name] for name in addresses}
 
 
 def wake_unreachable(command: str, hosts: Sequence[Host], at: HostSelection) -> None:
-    """Run :func:`wake` for the hosts that cannot be reached, and report what failed."""
+    """Run the wake ``command`` for each unreachable host, and report failures through ``at.tell``."""
     results = sweep({host.name: host.address for host in hosts}, lambda _: None, at.password())
     errors = {name: error for name, error in results.items() if error is not None}
-    at.tell(f"waking {abridged([*errors]) or 'nobody: every host answers'}")
-    doubts = [
-        f"{name} may be on already: {workers.describe(name, error)}"
+    at.tell(f"hosts to wake: {abridged([*errors]) or 'none (all are reachable)'}")
+    maybe_on = [
+        f"{name} may already be powered on: {workers.describe(name, error)}"
         for name, error in errors.items()
         if not isinstance(error, client.NoAnswer)
     ]
-    for warnings in (doubts, wake(command, [host for host in hosts if host.name in errors])):
+    for warnings in (maybe_on, wake(command, [host for host in hosts if host.name in errors])):
         for warning in warnings[:FIRST]:
             at.tell(f"warning: {warning}")
         if warnings[FIRST:]:
-            at.tell(f"warning: likewise {len(warnings) - FIRST:,} more")
+            at.tell(f"warning: similar warnings omitted: {len(warnings) - FIRST:,}")
 
 
 def wake(command: str, hosts: Sequence[Host]) -> list[str]:
-    """Run the operator's command on this machine for each host, ``{host}`` and ``{address}`` filled in. Returns what failed."""
+    """Run ``command`` on this machine once per host, and return a message for each failure.
+
+    ``{host}`` and ``{address}`` in the command are substituted. Raises UsageError if the command cannot be parsed.
+    """
     try:
         words = shlex.split(command)
     except ValueError as err:
-        raise UsageError(f"--wake cannot be read: {err}", hint="quote it as for a shell") from err
+        raise UsageError(
+            f"cannot parse the --wake command: {err}", hint="use shell quoting rules in the command"
+        ) from err
 
-    def one(host: Host) -> str:
+    def wake_host(host: Host) -> str:
         argv = [word.replace("{host}", host.name).replace("{address}", host.address.host) for word in words]
         try:
             commands.run(argv, seconds=WAKE_SECONDS, env=os.environ)
         except commands.ProgramError as err:
-            return f"{host.name} may not have been woken: {masked(str(err), os.environ)}"
+            return f"the wake command failed for {host.name}, which may still be off: {masked(str(err), os.environ)}"
         return ""
 
-    return [*filter(None, parallel_map(one, hosts if words else (), limit=process_limit(WAKE_PROCESSES)))]
+    return [*filter(None, parallel_map(wake_host, hosts if words else (), limit=process_limit(WAKE_PROCESSES)))]

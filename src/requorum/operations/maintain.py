@@ -1,6 +1,7 @@
-"""Make room in the db of a cluster that serves: a snapshot, a compaction, each member defragmented in turn, the alarm disarmed.
+"""Reclaim db space on a running cluster: save a snapshot, compact, defragment each member, and disarm NOSPACE.
 
-It is no run: each action is etcd's own and whole, none can be undone, and after an interruption the same command does the rest.
+Maintenance is not a journaled run. Each action is a self-contained etcd operation that cannot be undone, and an
+interrupted command can be rerun.
 """
 
 import contextlib
@@ -45,7 +46,7 @@ from requorum.verdict.recovery.start_as_is import why_not
 UNCHANGED = "no data was changed"
 SNAPSHOT = "before-maintain.db"
 PROBE = (
-    "kubelet kills etcd while an alarm stands, on {}: let the probes in etcd.yaml ask "
+    "kubelet on {} kills etcd while an alarm is active; change the probes in etcd.yaml to use "
     "/health?exclude=NOSPACE&serializable=true"
 )
 
@@ -58,83 +59,101 @@ def maintain(
     show: Callable[[Maintenance], object] = str,
     tell: Callable[[Measured], object] = str,
 ) -> Maintenance:
-    """``show`` is given what was found before the operator is asked, ``tell`` each action when it is done.
+    """Compact and defragment a running cluster, and disarm its NOSPACE alarm if every db is then within its quota.
 
-    Raises Refused unless all members serve the same data, and for a CORRUPT alarm; StoppedMidway where an action fails.
+    - ``dry_run``: only report the db sizes and alarms
+    - ``show``: receives the initial report before the operator is asked to confirm the compaction
+    - ``tell``: receives the result of each action as it completes
+
+    Raises Refused if a CORRUPT alarm is active, free space is too low, or not all members are serving the same data.
+    Raises Locked if another command is in progress, and StoppedMidway if an action fails.
     """
-    judged = surveys.judged(surveys.survey_hosts(world, in_full=False))
-    survey, cluster = judged.survey, judged.verdict.cluster
+    assessment = surveys.judged(surveys.survey_hosts(world, in_full=False))
+    survey, cluster = assessment.survey, assessment.verdict.cluster
     previous_runs.look(survey, world.connections, take_over=False)
     check.require_root(world, survey)
     _gate_corrupt(world, survey)
     members = [
-        recover.planned_member(one, "keep", "", survey, "", "") for one in survey.members if shutdown.understood(one)
+        recover.planned_member(member, "keep", "", survey, "", "")
+        for member in survey.members
+        if shutdown.understood(member)
     ]
     looping = [
-        one
-        for one in members
-        if _alarmed(survey, alarms.NOSPACE) and probes.kills_under_alarm(world.connections[one.host], one.deployment)
+        member
+        for member in members
+        if _alarmed(survey, alarms.NOSPACE)
+        and probes.kills_under_alarm(world.connections[member.host], member.deployment)
     ]
     with contextlib.ExitStack() as stack:
         if looping and not dry_run:
-            _gate_loop(judged, looping)
+            _gate_loop(assessment, looping)
             hosts = ", ".join(member.host for member in looping)
             operator.gate(
-                f"kubelet kills etcd while the alarm stands. It is stopped on {hosts} meanwhile; pods run on.", cluster
+                f"kubelet kills etcd while the NOSPACE alarm is active, so kubelet will be stopped on {hosts} "
+                "during maintenance. Pods will keep running.",
+                cluster,
             )
             _alone(world, members)
             parallel_map(lambda member: _out_of_the_loop(world, member, stack), looping)
-            judged = surveys.judged(surveys.survey_hosts(world, in_full=False))
-        asked, proof = _well(world, judged)
-        found = Maintenance(
+            assessment = surveys.judged(surveys.survey_hosts(world, in_full=False))
+        clients, verification = _well(world, assessment)
+        report = Maintenance(
             cluster=cluster,
-            dbs=tuple(parallel_map(_size, asked)),
-            usage=_usage(asked),
-            alarms=proof.alarms,
-            alarms_left=proof.alarms,
-            known_faults=_known_faults(proof),
+            dbs=tuple(parallel_map(_size, clients)),
+            usage=_usage(clients),
+            alarms=verification.alarms,
+            alarms_left=verification.alarms,
+            known_faults=_known_faults(verification),
         )
         if looping:
             text = PROBE.format(", ".join(member.host for member in looping))
-            found = add_warnings(found, Reason(code="probe-kills-etcd", text=text))
-        found = add_warnings(found, *_learners(survey))
-        show(found)
+            report = add_warnings(report, Reason(code="probe-kills-etcd", text=text))
+        report = add_warnings(report, *_learners(survey))
+        show(report)
         if dry_run:
-            return found
-        _gate_room(members, found)
+            return report
+        _gate_room(members, report)
         probed = [
             member.host
             for member in members
             if member not in looping
             and probes.kills_in_defragmentation(world.connections[member.host], member.deployment)
         ]
-        operator.gate(_question(proof, probed), cluster)
+        operator.gate(_question(verification, probed), cluster)
         _alone(world, members)
         try:
             return _make_room(
-                asked, members, _actions(asked, proof, partial(_guard, world, members, looping)), found, tell
+                clients,
+                members,
+                _actions(clients, verification, partial(_guard, world, members, looping)),
+                report,
+                tell,
             )
         except (RequorumError, OSError, KeyboardInterrupt) as err:
             raise StoppedMidway(
                 str(err) or "interrupted",
-                changed="no key or value; the history may be compacted, and some members defragmented",
-                hint="requorum check shows how it stands; once all serve, requorum maintain does the rest",
+                changed="no keys or values were changed; the history may have been compacted and some members "
+                "defragmented",
+                hint="run `requorum check` to see the cluster's state; once all members are serving, rerun "
+                "`requorum maintain` to finish",
             ) from err
 
 
 def _alarmed(survey: Survey, kind: str) -> bool:
-    """By what the members answer; by their dbs where none does."""
-    answers = [member.status.errors for member in survey.members if member.status]
-    said = answers or [member.readable_db.alarms for member in survey.members if member.readable_db]
-    return any(kind in text for texts in said for text in texts)
+    """Return whether an alarm is active, according to the running members or, if none responds, their dbs."""
+    live_errors = [member.status.errors for member in survey.members if member.status]
+    messages = live_errors or [member.readable_db.alarms for member in survey.members if member.readable_db]
+    return any(kind in text for texts in messages for text in texts)
 
 
-def _known_faults(proof: Proof) -> tuple[str, ...]:
-    """Describe the defragmentation bugs of the versions that the members run."""
+def _known_faults(verification: Proof) -> tuple[str, ...]:
+    """Describe the known defragmentation bugs in the members' etcd versions."""
     return tuple(
-        f"etcd {version} has a known bug: {'; '.join(faults)}. If this can wait, upgrade to {versions.mended_in(version)} or "
-        f"later first"
-        for version in sorted({row.version for row in proof.rows})
+        (
+            f"etcd {version} has a known bug: {'; '.join(faults)}. If maintenance can wait, upgrade to "
+            f"{versions.mended_in(version)} or later first"
+        )
+        for version in sorted({row.version for row in verification.rows})
         if (faults := versions.defragmentation_faults(version))
     )
 
@@ -146,48 +165,61 @@ def _learners(survey: Survey) -> Iterator[Reason]:
                 Reason(
                     code="learner",
                     subject=member.name,
-                    text=f"{member.name} is a learner: etcd defragments none, and a full one raises NOSPACE again. "
-                    f"Type etcdctl member promote {member.status.member_id:x} (or remove), then requorum maintain again",
+                    text=f"{member.name} is a learner and cannot be defragmented, so it will raise NOSPACE "
+                    "again if its db is full; remove it or run "
+                    f"`etcdctl member promote {member.status.member_id:x}`, then rerun `requorum maintain`",
                 )
             )
 
 
-def _gate_corrupt(world: ClusterAccess, survey: Survey) -> None:
-    """The alarm may name the member that noticed, so the hashes say who differs."""
+def _gate_corrupt(access: ClusterAccess, survey: Survey) -> None:
+    """Raise Refused if a CORRUPT alarm is active.
+
+    The alarm may name the member that detected the mismatch, so hashes are used to find the member that differs.
+    """
     if not _alarmed(survey, alarms.CORRUPT):
         return
-    hashes = {one.name: one.status.hash for one in survey.members if one.status and one.status.hash}
-    asked = check.serving(world, survey)
-    disarm = f"etcdctl {shellwords.join(asked[0].flags if asked else ())} alarm disarm"
+    hashes = {member.name: member.status.hash for member in survey.members if member.status and member.status.hash}
+    clients = check.serving(access, survey)
+    disarm = f"etcdctl {shellwords.join(clients[0].flags if clients else ())} alarm disarm"
     common, count = next(iter(Counter(hashes.values()).most_common()), ("", 0))
     comparable = len({text.partition(" ")[2] for text in hashes.values()}) == 1
-    odd = [name for name, digest in hashes.items() if digest != common]
-    what, hint = "the members cannot be compared now", "keep every disk; requorum survey --verify says what they hold"
+    outliers = [name for name, digest in hashes.items() if digest != common]
+    detail, hint = (
+        "the members cannot be compared right now",
+        "preserve every disk, and run `requorum survey --verify` to see what each contains",
+    )
     if comparable and count == len(survey.members):
-        what, hint = "all members have one hash now", f"if that data is right (look at a backup): `{disarm}`"
-    elif comparable and odd and 2 * count > len(survey.members):
-        what = f"{', '.join(odd)} differs from the other {count}"
-        hint = f"{'; '.join(f'requorum member replace {operand(name)}' for name in odd)} (its old data is kept); then: `{disarm}`"
+        detail, hint = (
+            "all members now have the same hash",
+            f"check the data against a backup; if the data is correct, run `{disarm}`",
+        )
+    elif comparable and outliers and 2 * count > len(survey.members):
+        detail = f"the hash of {', '.join(outliers)} differs from that of the other {count} members"
+        hint = (
+            f"run {' and '.join(f'`requorum member replace {operand(name)}`' for name in outliers)} (the old data is "
+            f"kept), then run `{disarm}`"
+        )
     raise Refused(
-        f"a CORRUPT alarm stands: etcd has found members with different data, and refuses every write; {what}",
+        f"a CORRUPT alarm is active: etcd found members with different data and rejects all writes; {detail}",
         code="corrupt-alarm",
-        changed="nothing was changed: a compaction would destroy the evidence",
+        changed="nothing was changed, because compaction would destroy the evidence",
         hint=hint,
     )
 
 
-def _gate_loop(judged: SurveyAndVerdict, looping: Sequence[PlanMember]) -> None:
-    """Only what kubelet would start by itself in some minutes is started."""
-    sound = judged.verdict.kind in (model.HEALTHY, model.REPLACE_MEMBERS, model.START_AS_IS)
-    stopped = [one for one in judged.survey.members if one.status is None]
+def _gate_loop(assessment: SurveyAndVerdict, looping: Sequence[PlanMember]) -> None:
+    """Raise Refused unless the crash-looping members are safe to start and kubelet would soon restart them anyway."""
+    sound = assessment.verdict.kind in (model.HEALTHY, model.REPLACE_MEMBERS, model.START_AS_IS)
+    stopped = [member for member in assessment.survey.members if member.status is None]
     if not sound or any(map(why_not, stopped)) or any(member.deployment.fenced_by for member in looping):
-        raise _unwell(judged)
+        raise _unwell(assessment)
 
 
-def _out_of_the_loop(world: ClusterAccess, member: PlanMember, stack: contextlib.ExitStack) -> None:
-    """Have kubelet start etcd without its back-off, and stop kubelet before its probe has failed often enough."""
-    host, config = world.connections[member.host], member.config
-    deadline, reason = time.monotonic() + prove.HEALTH_SECONDS, "kubelet has not started it"
+def _out_of_the_loop(access: ClusterAccess, member: PlanMember, stack: contextlib.ExitStack) -> None:
+    """Make kubelet start etcd without its back-off delay, then stop kubelet before the liveness probe kills etcd again."""
+    host, config = access.connections[member.host], member.config
+    deadline, reason = time.monotonic() + prove.HEALTH_SECONDS, "kubelet has not started etcd"
     while time.monotonic() < deadline:
         kinds.of(member.deployment).start(host, member.deployment, Path(member.tools.etcd))
         while not host.call(processes.holders_of, folders_of(member)) and time.monotonic() < deadline:
@@ -200,7 +232,7 @@ def _out_of_the_loop(world: ClusterAccess, member: PlanMember, stack: contextlib
             reason = probe.reason
             time.sleep(0.5)
     raise Refused(
-        f"{member.name} does not serve after {prove.HEALTH_SECONDS:.0f} s: {reason}",
+        f"{member.name} is still not serving after {prove.HEALTH_SECONDS:.0f} s: {reason}",
         code="not-all-serving",
         changed=UNCHANGED,
         hint="run `requorum survey` to see what to do",
@@ -208,39 +240,45 @@ def _out_of_the_loop(world: ClusterAccess, member: PlanMember, stack: contextlib
 
 
 def _guard(
-    world: ClusterAccess, members: Sequence[PlanMember], paused: Sequence[PlanMember], target: Asked
+    access: ClusterAccess, members: Sequence[PlanMember], paused: Sequence[PlanMember], target: Asked
 ) -> contextlib.AbstractContextManager[None]:
-    """Keep kubelet from killing etcd while ``target`` is defragmented. ``paused`` have their kubelet stopped already."""
-    parallel_map(lambda member: probes.set_timer(world.connections[member.host]), paused)
+    """Return a context manager that keeps kubelet from killing etcd while ``target`` is being defragmented.
+
+    ``paused`` lists the members whose kubelet is already stopped.
+    """
+    parallel_map(lambda member: probes.set_timer(access.connections[member.host]), paused)
     for member in members:
         if member.name == target.name and member not in paused:
             return probes.defragmenting(target.host, member.deployment)
     return contextlib.nullcontext()
 
 
-def _unwell(judged: SurveyAndVerdict) -> Refused:
+def _unwell(assessment: SurveyAndVerdict) -> Refused:
     return Refused(
-        f"not every member is seen to serve, and one that is defragmented pauses: {judged.verdict.summary}",
+        "cannot confirm that every member is serving, and defragmentation pauses each member in turn: "
+        f"{assessment.verdict.summary}",
         code="not-all-serving",
         changed=UNCHANGED,
-        hint="requorum survey says what to do; recover and member replace make room by themselves",
+        hint="run `requorum survey` to see what to do; `recover` and `member replace` reclaim db space automatically",
     )
 
 
-def _well(world: ClusterAccess, judged: SurveyAndVerdict) -> tuple[list[Asked], Proof]:
-    asked = check.serving(world, judged.survey)
-    if judged.verdict.kind != model.HEALTHY or judged.verdict.unsurveyed or not asked:
-        raise _unwell(judged)
-    return asked, prove.compare(asked)
+def _well(access: ClusterAccess, assessment: SurveyAndVerdict) -> tuple[list[Asked], Proof]:
+    clients = check.serving(access, assessment.survey)
+    if assessment.verdict.kind != model.HEALTHY or assessment.verdict.unsurveyed or not clients:
+        raise _unwell(assessment)
+    return clients, prove.compare(clients)
 
 
-def _alone(world: ClusterAccess, members: Sequence[PlanMember]) -> None:
-    """No run, and no other maintain, may take a second member out meanwhile."""
+def _alone(access: ClusterAccess, members: Sequence[PlanMember]) -> None:
+    """Lock every member, so that no other command can take a second member out of service during maintenance."""
     for member in members:
-        host, path = world.connections[member.host], lock.path_of(member).with_name(lock.BUSY)
+        host, path = access.connections[member.host], lock.path_of(member).with_name(lock.BUSY)
         host.call(files.make_dir, path.parent)
         if host.has_python and (other := host.call(flock.hold, str(path))):
-            raise Locked(f"another command is at work on {member.name}: {other}", hint="let it end first")
+            raise Locked(
+                f"another command is in progress on {member.name}: {other}", hint="wait for that command to finish"
+            )
         host.hold(str(path))
 
 
@@ -259,96 +297,111 @@ def _usage(members: Sequence[Asked]) -> tuple[Usage, ...]:
     return ()
 
 
-def _gate_room(members: Sequence[PlanMember], found: Maintenance) -> None:
-    """A defragmentation writes a second db; one that runs out of room ends etcd."""
-    needed = max(db.in_use for db in found.dbs) + shutdown.SPARE_BYTES
+def _gate_room(members: Sequence[PlanMember], report: Maintenance) -> None:
+    """Raise Refused if a host lacks space for the db copy that defragmentation writes. Running out would crash etcd."""
+    needed = max(db.in_use for db in report.dbs) + shutdown.SPARE_BYTES
     for member in members:
         if member.place.free < needed:
             raise Refused(
-                f"{member.host} has {member.place.free >> 20} MiB free, and a defragmentation may need {needed >> 20} MiB",
+                f"{member.host} has only {member.place.free >> 20} MiB free, but defragmentation may need "
+                f"{needed >> 20} MiB",
                 code="no-space",
                 changed=UNCHANGED,
-                hint="make room there; requorum runs shows what earlier runs have kept",
+                hint="free up disk space on that host; run `requorum runs` to find earlier runs that can be cleaned up",
             )
 
 
-def _question(proof: Proof, probed: Sequence[str]) -> str:
+def _question(verification: Proof, probed: Sequence[str]) -> str:
     pause = (
-        f" On {', '.join(probed)}, kubelet is stopped during that member's turn, so that its liveness probe does not kill etcd. "
-        f"Pods keep running, but the node can become NotReady."
+        f" On {', '.join(probed)}, kubelet will be stopped during defragmentation so that its liveness probe "
+        "does not kill etcd. Pods will keep running, but the node may become NotReady."
     )
-    who = "that member serves nobody" if len(proof.rows) > 1 else "THE CLUSTER SERVES NOBODY"
+    impact = "A member cannot serve requests" if len(verification.rows) > 1 else "THE CLUSTER WILL BE UNAVAILABLE"
     return (
-        f"The history before revision {proof.revision - 1} is deleted; no key changes. Then each member is defragmented, the "
-        f"leader last: meanwhile {who}.{pause if probed else ''}"
+        f"The history before revision {verification.revision - 1} will be deleted. No keys will change. Each member "
+        f"will then be defragmented, with the leader last. {impact} while it is being "
+        f"defragmented.{pause if probed else ''}"
     )
 
 
 def _make_room(
-    asked: Sequence[Asked],
+    clients: Sequence[Asked],
     members: Sequence[PlanMember],
     actions: Iterator[Measured],
-    found: Maintenance,
-    tell: Callable[[Measured], object],
+    report: Maintenance,
+    on_action: Callable[[Measured], object],
 ) -> Maintenance:
-    snapshot, done = _snapshot(asked, members, found), []
-    for measured in actions:
-        tell(measured)
-        done.append(measured)
-    dbs = parallel_map(_size, asked)
+    snapshot, done = _snapshot(clients, members, report), []
+    for result in actions:
+        on_action(result)
+        done.append(result)
+    dbs = parallel_map(_size, clients)
     fits = not any(0 < db.quota <= db.size for db in dbs)
-    if fits and prove.compare(asked).alarms == (alarms.NOSPACE,):  # etcdctl disarms all that stand
-        nospace.disarm(asked[0])
-    after = prove.compare(asked)
-    warnings = [*reasons_of(found)]
+    if fits and prove.compare(clients).alarms == (alarms.NOSPACE,):  # etcdctl disarms all active alarms at once
+        nospace.disarm(clients[0])
+    after = prove.compare(clients)
+    warnings = [*reasons_of(report)]
     if not snapshot:
-        warnings.append(Reason(code="snapshot-not-saved", text="no snapshot was saved first: no host has room for one"))
+        warnings.append(
+            Reason(
+                code="snapshot-not-saved",
+                text="no snapshot was saved before maintenance because no host has enough free space",
+            )
+        )
     warnings += [
         Reason(
             code="quota-nearly-full",
             subject=db.member,
-            text=f"{db.member}'s db still has {db.size >> 20} of {db.quota >> 20} MiB: delete what fills it, "
-            f"or set quota-backend-bytes to "
-            f"{nospace.SPARE * db.size} and restart one member at a time; then requorum maintain again",
+            text=f"{db.member}'s db still uses {db.size >> 20} MiB of its {db.quota >> 20} MiB quota; delete "
+            f"unneeded keys, or set quota-backend-bytes to {nospace.SPARE * db.size} and restart one "
+            "member at a time; then rerun `requorum maintain`",
         )
         for db in dbs
         if 0 < nospace.FULL * db.quota <= db.size
     ]
     if after.alarms:
-        warnings.append(Reason(code="alarm-active", text=f"etcd still refuses every write: {', '.join(after.alarms)}"))
-    return with_warnings(replace(found, snapshot=snapshot, done=tuple(done), alarms_left=after.alarms), warnings)
+        warnings.append(
+            Reason(
+                code="alarm-active",
+                text=f"etcd still rejects all writes because of active alarms: {', '.join(after.alarms)}",
+            )
+        )
+    return with_warnings(replace(report, snapshot=snapshot, done=tuple(done), alarms_left=after.alarms), warnings)
 
 
-def _snapshot(asked: Sequence[Asked], members: Sequence[PlanMember], found: Maintenance) -> str:
-    """Where it lies, in the place of the last one; empty where it would take the room of the defragmentation."""
-    places = {member.name: member.place for member in members}
-    size = max(db.size for db in found.dbs)
-    for member in asked:
-        if (place := places.get(member.name)) and place.free > 2 * size + shutdown.SPARE_BYTES:
-            prove.tell(member, "snapshot", "save", f"{place.work}/{SNAPSHOT}", seconds=seconds_for(size))
-            return f"{member.host.name}:{place.work}/{SNAPSHOT}"
+def _snapshot(clients: Sequence[Asked], members: Sequence[PlanMember], report: Maintenance) -> str:
+    """Save a snapshot, replacing any earlier maintenance snapshot on that host, and return its ``HOST:PATH``.
+
+    Return an empty string if no host has space for both the snapshot and the defragmentation.
+    """
+    layouts = {member.name: member.place for member in members}
+    size = max(db.size for db in report.dbs)
+    for member in clients:
+        if (layout := layouts.get(member.name)) and layout.free > 2 * size + shutdown.SPARE_BYTES:
+            prove.tell(member, "snapshot", "save", f"{layout.work}/{SNAPSHOT}", seconds=seconds_for(size))
+            return f"{member.host.name}:{layout.work}/{SNAPSHOT}"
     return ""
 
 
 def _actions(
-    asked: Sequence[Asked], proof: Proof, guard: Callable[[Asked], contextlib.AbstractContextManager[None]]
+    clients: Sequence[Asked], verification: Proof, guard: Callable[[Asked], contextlib.AbstractContextManager[None]]
 ) -> Iterator[Measured]:
-    if (last := proof.revision - 1) > max(proof.compacted, 0):
-        before, began = _size(asked[0]), time.monotonic()
-        nospace.compact(asked[0], last)
-        # Each member deletes by itself, and counts pages as free a commit later: asked again, it answers when it is through.
-        parallel_map(lambda member: nospace.compact(member, last), asked)
-        yield _measured(f"compact to revision {last}", before.in_use, _size(asked[0]).in_use, began)
-    left = [*asked]
-    while left:
-        member, before = min(zip(left, parallel_map(_size, left), strict=True), key=lambda pair: pair[1].leader)
-        began = time.monotonic()
+    if (last := verification.revision - 1) > max(verification.compacted, 0):
+        before, start = _size(clients[0]), time.monotonic()
+        nospace.compact(clients[0], last)
+        # Each member compacts on its own and frees the pages one commit later. A repeated request waits for that.
+        parallel_map(lambda member: nospace.compact(member, last), clients)
+        yield _measured(f"compact to revision {last}", before.in_use, _size(clients[0]).in_use, start)
+    pending = [*clients]
+    while pending:
+        member, before = min(zip(pending, parallel_map(_size, pending), strict=True), key=lambda pair: pair[1].leader)
+        start = time.monotonic()
         with guard(member):
             prove.tell(member, "defrag", seconds=nospace.DEFRAG_SECONDS)
-        parallel_map(lambda one: prove.wait_healthy(one, lambda _: "", prove.SETTLE_SECONDS), asked)
-        yield _measured(f"defragment {member.name}", before.size, _size(member).size, began)
-        left.remove(member)
+        parallel_map(lambda member: prove.wait_healthy(member, lambda _: "", prove.SETTLE_SECONDS), clients)
+        yield _measured(f"defragment {member.name}", before.size, _size(member).size, start)
+        pending.remove(member)
 
 
-def _measured(action: str, before: int, after: int, began: float) -> Measured:
-    return Measured(action=action, before=before, after=after, seconds=round(time.monotonic() - began, 2))
+def _measured(action: str, before: int, after: int, start: float) -> Measured:
+    return Measured(action=action, before=before, after=after, seconds=round(time.monotonic() - start, 2))

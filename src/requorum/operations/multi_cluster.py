@@ -1,7 +1,7 @@
-"""Several clusters of the same hosts, such as Kubespray's etcd and etcd-events.
+"""Operate on several clusters that share hosts, such as Kubespray's etcd and etcd-events.
 
-kubelet and the API servers belong to the hosts, not to one of the clusters: they are stopped once for all of them, and come
-back when the last one serves.
+The clusters also share kubelet and the API servers. These are stopped once, and restarted when the last cluster is
+serving.
 """
 
 import contextlib
@@ -27,80 +27,93 @@ def recover_all(
     without: Sequence[str] = (),
     tell: Callable[[str], object] = str,
 ) -> Iterator[Recovery]:
-    """Recover the clusters one after the other, but for those that serve; yields how each run ended.
+    """Recover each cluster in ``worlds`` in turn and yield its report. Clusters that are serving are skipped.
 
-    Raises Refused, before anything is stopped, where one of them wants a word of its own.
+    - ``powered_off``: hosts or members that are known to be powered off
+    - ``without``: members to leave unchanged; their disks still count as evidence
+    - ``tell``: receives a message for each skipped cluster
+
+    Raises Refused before stopping anything if all clusters are serving or one needs a separate decision from the
+    operator. Raises StoppedMidway if a step fails after a change.
     """
     recovered = _recover_each(worlds, operator, powered_off, without, tell)
     yield from after_recovery.finish_all(recovered, worlds[0].where if worlds else HostSelection(), operator, worlds)
 
 
 def _recover_each(
-    worlds: Sequence[ClusterAccess],
+    clusters: Sequence[ClusterAccess],
     operator: Operator,
     powered_off: Sequence[str],
     without: Sequence[str],
-    tell: Callable[[str], object],
+    notify: Callable[[str], object],
 ) -> Iterator[Recovery]:
     operator.gate_presence()
     planned = []
-    for world in worlds:
+    for access in clusters:
         try:
-            planned.append((plans.plan_recovery(world, powered_off=powered_off, without=without), world))
+            planned.append((plans.plan_recovery(access, powered_off=powered_off, without=without), access))
         except NothingToRecover as err:
-            tell(f"{world.inventory.cluster}: {err.message}")
+            notify(f"{access.inventory.cluster}: {err.message}")
         except RequorumError as err:
-            err.hint = "; ".join(filter(None, [err.hint, "each cluster can be recovered by itself: --cluster NAME"]))
+            err.hint = "; ".join(filter(None, [err.hint, "use `--cluster NAME` to recover one cluster at a time"]))
             raise
     if not planned:
         raise Refused(
-            "nothing to recover: every cluster serves", code="nothing-to-recover", changed="nothing was changed"
+            "nothing to recover: every cluster is serving", code="nothing-to-recover", changed="nothing was changed"
         )
-    for found, world in planned:
-        operator.show(found)
-        operator.gate_name(found.plan.cluster)
-        recover.gate_outage(found.plan, world.connections, world.programs, operator)
+    for cluster_plan, access in planned:
+        operator.show(cluster_plan)
+        operator.gate_name(cluster_plan.plan.cluster)
+        recover.gate_outage(cluster_plan.plan, access.connections, access.programs, operator)
     journals: list[tuple[Journal, ClusterAccess]] = []
     current = ""
     try:
-        for found, world in planned[1:]:
-            journals.append((recover.begun(found, world.connections), world))
-            current = found.plan.run
-            recover.carry_out(journals[-1][0], world.programs, operator, fresh=True, until="fence")
-        found, world = planned[0]
-        journals.insert(0, (recover.begun(found, world.connections), world))
-        for number, (journal, world) in enumerate(journals, 1):
+        for cluster_plan, access in planned[1:]:
+            journals.append((recover.begun(cluster_plan, access.connections), access))
+            current = cluster_plan.plan.run
+            recover.carry_out(journals[-1][0], access.programs, operator, fresh=True, until="fence")
+        cluster_plan, access = planned[0]
+        journals.insert(0, (recover.begun(cluster_plan, access.connections), access))
+        for number, (journal, access) in enumerate(journals, 1):
             current = journal.plan.run
-            behind = [later.plan.run for later, _ in journals[number:]]
-            done = recover.carry_out(journal, world.programs, operator, fresh=number == 1, behind=behind)
-            if done is not None:
-                yield done
+            later_runs = [later.plan.run for later, _ in journals[number:]]
+            report = recover.carry_out(journal, access.programs, operator, fresh=number == 1, behind=later_runs)
+            if report is not None:
+                yield report
     except RequorumError as err:
-        fenced = [one.plan for one, _ in journals if hints.has_changed(one) and not one.state]
-        ways = [
-            f"{plan.cluster} is fenced: requorum resume {plan.run} goes on with it, requorum rollback {plan.run} takes it back"
+        fenced = [journal.plan for journal, _ in journals if hints.has_changed(journal) and not journal.state]
+        advice = [
+            (
+                f"{plan.cluster} is fenced: run `requorum resume {plan.run}` to continue, or "
+                f"`requorum rollback {plan.run}` to undo"
+            )
             for plan in fenced
-            if plan.run != current or not isinstance(err, StoppedMidway)  # that error has the commands for its own run
+            if plan.run != current or not isinstance(err, StoppedMidway)  # StoppedMidway already has this hint
         ]
-        err.hint = "; ".join(filter(None, [err.hint, *ways]))
+        err.hint = "; ".join(filter(None, [err.hint, *advice]))
         raise
 
 
 @contextlib.contextmanager
 def turn_of(world: ClusterAccess, worlds: Sequence[ClusterAccess], done: Sequence[str] = ()) -> Iterator[None]:
-    """Let an error say which of several clusters it is about. ``done`` says what the turns before have changed: after any, the
-    command has stopped midway."""
+    """Add the name of the cluster ``world`` to errors raised in the block, if ``worlds`` has several clusters.
+
+    ``done`` describes the changes already made to other clusters. If there are any, the error becomes StoppedMidway.
+    """
     try:
         yield
     except (RequorumError, KeyboardInterrupt) as raised:
         if len(worlds) == 1 or not (done or isinstance(raised, RequorumError)):
             raise
         err = raised if isinstance(raised, RequorumError) else RequorumError("interrupted")
-        name, called = world.inventory.cluster, world.inventory.called
-        alone = f"--cluster {quote(called)}" if called else "no --cluster"
+        name, selector = world.inventory.cluster, world.inventory.called
+        select_one = f"use `--cluster {quote(selector)}`" if selector else "omit `--cluster`"
         err.message = f"{name}: {err.message}"
         err.hint = "; ".join(
-            filter(None, [err.hint, f"for {name} alone: {alone}; for what is left of all: --cluster all"])
+            filter(
+                None,
+                [err.hint, f"{select_one} to select only {name}, or use `--cluster all` to continue with all clusters"],
+            )
         )
         if not done:
             raise

@@ -1,7 +1,6 @@
-"""Whoever decides: how they are asked, what they agreed to beforehand, and how they are told what goes on.
+"""Callbacks that let an operation ask for confirmation and report progress without depending on a terminal.
 
-A terminal hands in prompts and live rows; a program that agreed to everything beforehand hands in nothing but the cluster's
-name. Nothing here knows of either.
+The CLI supplies prompts and a progress display. An unattended caller only needs ``Operator(yes=True, confirm=NAME)``.
 """
 
 from collections.abc import Callable, Sequence
@@ -17,58 +16,63 @@ from requorum.shellwords import quote
 
 
 class Watch(Protocol):
-    """Who is told how a run goes on, and may ask it to stop at the next barrier."""
+    """An observer that receives a run's progress events and can ask the run to stop."""
 
     def phase(self, number: int, of: int, title: str) -> None:
-        """A phase begins."""
+        """Report the start of a phase. ``number`` is its position and ``of`` is the total; both are 0 if unnumbered."""
 
     def step(self, step: Step, state: str, detail: str) -> None:
-        """A step began, is done, or failed."""
+        """Report that a step has started, finished or failed."""
 
     def moved(self, host: str, done: int, of: int) -> None:
-        """So many bytes have gone to a host."""
+        """Report the progress of a transfer to ``host``. ``done`` is the bytes sent so far, and ``of`` is the total."""
 
     def caught_up(self, member: str, applied: int, of: int) -> None:
-        """A learner has applied so many entries of the leader's."""
+        """Report a learner's progress. ``applied`` is its applied index, and ``of`` is the leader's index."""
 
     def pause(self) -> None:
-        """The operator is about to be asked: nothing may be drawn over the question."""
+        """Pause the progress display so that it does not overwrite a prompt."""
 
     def interrupted(self) -> bool:
-        """Whether the run is to stop at its next barrier."""
+        """Return whether the run should stop at the next safe point."""
 
 
 class Silent:
-    """Tells nobody."""
+    """A progress observer that ignores all events."""
 
     def phase(self, number: int, of: int, title: str) -> None:
-        """Nothing."""
+        """Ignore the start of a phase."""
 
     def step(self, step: Step, state: str, detail: str) -> None:
-        """Nothing."""
+        """Ignore a step's change of state."""
 
     def moved(self, host: str, done: int, of: int) -> None:
-        """Nothing."""
+        """Ignore transfer progress."""
 
     def caught_up(self, member: str, applied: int, of: int) -> None:
-        """Nothing."""
+        """Ignore a learner's progress."""
 
     def pause(self) -> None:
-        """Nothing."""
+        """Do nothing, since there is no display to pause."""
 
     def interrupted(self) -> bool:
-        """Never."""
+        """Return False, since this observer never stops a run."""
         return False
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Operator:
-    """``yes``: nobody is asked, and nothing is done but what was agreed to: ``confirm`` must be the cluster's name (of several
-    clusters all names, with commas).
-    ``attended``: there is somebody to ask. ``ask`` shows a text, and returns whether they typed the name that it is given.
-    ``agree`` shows what will be stopped, and returns whether they said yes; by default that is not asked.
-    ``show`` shows what is about to be done. ``watch`` is entered for as long as a run goes on.
-    ``ask_any`` is like ``ask`` for a cluster with several names, the current one first; without it, ``ask`` is used."""
+    """The confirmation settings and user interface callbacks for an operation.
+
+    - ``yes``: never prompt, and proceed only if ``confirm`` matches
+    - ``confirm``: the cluster's name, or comma-separated names for several clusters
+    - ``attended``: whether a person is available to answer prompts
+    - ``ask``: given a prompt and a cluster name, returns whether the user typed that name
+    - ``agree``: given a description of the outage and a cluster name, returns whether to proceed (default: always)
+    - ``show``: displays a plan before it is executed
+    - ``watch``: returns a context manager that provides the progress observer for a run
+    - ``ask_any``: like ``ask``, but accepts any of a cluster's names, current name first; if None, ``ask`` is used
+    """
 
     yes: bool = False
     confirm: str = ""
@@ -80,32 +84,36 @@ class Operator:
     ask_any: Callable[[str, Sequence[str]], bool] | None = None
 
     def gate_presence(self) -> None:
-        """Refuse early where nobody could be asked later."""
+        """Raise Refused if ``yes`` is not set and no one is available to answer a prompt."""
         if not self.yes and not self.attended:
             raise Refused(
-                "stdin is not a terminal, so nobody can be asked",
+                "cannot ask for confirmation because stdin is not a terminal",
                 code="no-terminal",
-                hint="to run it unattended: --yes --confirm NAME (NAME is verdict.cluster in `requorum survey -o json`)",
+                hint="add `--yes --confirm NAME` to run unattended (NAME is verdict.cluster in "
+                "`requorum survey -o json`)",
             )
 
     def gate_name(self, cluster: str, also: Sequence[str] = ()) -> None:
-        """Refuse what was agreed to beforehand for a cluster of another name. ``also`` are earlier names that count too."""
+        """Raise Refused if ``yes`` is set but ``confirm`` matches neither ``cluster`` nor a former name in ``also``."""
         if self.yes and {cluster, *also}.isdisjoint(self.confirm.split(",")):
-            what = f"{self.confirm!r} is not this cluster's name" if self.confirm else "--yes needs --confirm"
+            reason = f"{self.confirm!r} is not this cluster's name" if self.confirm else "--yes requires --confirm"
             raise Refused(
-                f"not confirmed: {what}",
+                f"not confirmed: {reason}",
                 code="not-confirmed",
                 changed="nothing was changed",
-                hint=f"for this cluster: --confirm {quote(cluster)}",
+                hint=f"use `--confirm {quote(cluster)}` to confirm this cluster",
             )
 
     def gate_outage(self, plan: Plan) -> None:
-        """Go on only with consent to what a recovery stops first; a replacement asks by itself where it stops what serves."""
+        """Ask for permission to stop the services that ``plan`` affects, and raise Refused if it is denied.
+
+        A member replacement is exempt, because it has its own prompt before it stops a serving member.
+        """
         if not self.yes and plan.kind != "replace member" and not self.agree(outage.announcement(plan), plan.cluster):
             raise Refused("not confirmed", code="not-confirmed", changed="nothing was changed")
 
     def gate(self, text: str, cluster: str, also: Sequence[str] = ()) -> None:
-        """Go on only with consent to ``text``, given by the name ``cluster`` or one of the earlier names ``also``."""
+        """Show ``text`` and raise Refused unless the operator confirms with the name ``cluster`` or a former name in ``also``."""
         self.gate_presence()
         self.gate_name(cluster, also)
         if self.yes:

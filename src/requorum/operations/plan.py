@@ -1,4 +1,4 @@
-"""Survey in full, decide, and plan a recovery; nothing is changed."""
+"""Plan a recovery from a full survey without changing the cluster, and save or load the plan."""
 
 import datetime
 import os
@@ -41,17 +41,21 @@ def plan_recovery(
     without: Sequence[str] = (),
     seen_revision: int = 0,
 ) -> Planned:
-    """What would be done to recover the cluster of these hosts.
+    """Survey the cluster in full and return a recovery plan, without changing anything.
 
-    ``snapshots`` may be recovered from, too (a path here, or HOST:PATH); ``source`` names what to rebuild from, as the survey
-    calls it; ``powered_off`` are hosts and members that are certainly off, ``without`` those in whose place nothing is
-    done, though their disks count; ``seen_revision`` is known to have been served.
-    Raises Refused where nothing can or should be done.
+    - ``snapshots``: extra snapshots to consider as sources, each a local path or ``HOST:PATH``
+    - ``source``: the ID of the source to rebuild from, as listed by the survey; empty to follow the verdict
+    - ``powered_off``: hosts or members that are known to be powered off
+    - ``without``: members to leave unchanged; their disks still count as evidence
+    - ``seen_revision``: a revision that the cluster is known to have served, or 0
+
+    Raises Refused if a recovery is unnecessary or unsafe, NoSource if no data is usable, Unreachable if no host
+    responds, and UsageError for an unknown name.
     """
     survey = surveys.survey_hosts(world, snapshots, powered_off, in_full=True)
-    out = _members_named(survey, without)
-    judged = surveys.judged(resurvey.only_reading(survey, out), seen_revision)
-    planned = from_verdict(world, judged, powered_off=powered_off, without=out, source=source)
+    excluded = _members_named(survey, without)
+    assessment = surveys.judged(resurvey.only_reading(survey, excluded), seen_revision)
+    planned = from_verdict(world, assessment, powered_off=powered_off, without=excluded, source=source)
     return replace(planned, plan=access.gate_recovery(planned.plan, planned.survey, world.connections))
 
 
@@ -63,10 +67,13 @@ def from_verdict(
     without: Sequence[str] = (),
     source: str = "",
 ) -> Planned:
-    """The same, where every disk was just read in full."""
+    """Plan a recovery from ``judged``, which must hold a current, full survey and its verdict.
+
+    See :func:`plan_recovery` for the other parameters and the errors.
+    """
     off = with_members(world, judged.survey, powered_off)
     gate_powered_off(world, judged.survey, off)
-    made = recover.make_plan(
+    plan = recover.make_plan(
         judged.survey,
         judged.verdict,
         run=new_run(),
@@ -75,28 +82,32 @@ def from_verdict(
         without=without,
         source_id=source,
     )
-    made = origin.with_hooks(made, world.inventory)
-    space.require_room(made, judged.survey)
-    return Planned(survey=judged.survey, verdict=judged.verdict, plan=runbook.written_out(made))
+    plan = origin.with_hooks(plan, world.inventory)
+    space.require_room(plan, judged.survey)
+    return Planned(survey=judged.survey, verdict=judged.verdict, plan=runbook.written_out(plan))
 
 
 def obstacle(world: ClusterAccess, judged: SurveyAndVerdict, powered_off: Sequence[str] = ()) -> str:
-    """What a recovery would be refused for, with what helps; empty where nothing is known, or none is called for."""
+    """Return why a recovery would be refused, followed by any hint.
+
+    The result is empty if no obstacle is known, or if the verdict does not call for a recovery.
+    """
     if judged.verdict.kind not in (START_AS_IS, REBUILD):
         return ""
     try:
-        off, tools = with_members(world, judged.survey, powered_off), world.programs.folder if world.programs else ""
-        planned = recover.make_plan(judged.survey, judged.verdict, run=new_run(), tools=tools, powered_off=off)
+        off, bin_dir = with_members(world, judged.survey, powered_off), world.programs.folder if world.programs else ""
+        planned = recover.make_plan(judged.survey, judged.verdict, run=new_run(), tools=bin_dir, powered_off=off)
     except RequorumError as err:
         return "; ".join(filter(None, [err.message, err.hint]))
-    full = [member for member in planned.started if member.place.free < disk_probe.START_BYTES]
+    short_of_space = [member for member in planned.started if member.place.free < disk_probe.START_BYTES]
     return "; ".join(
-        f"room on {one.host}: only {one.place.free >> 20} MiB are free beside {one.place.data_dir}" for one in full
+        f"not enough space on {member.host}: only {member.place.free >> 20} MiB is free next to {member.place.data_dir}"
+        for member in short_of_space
     )
 
 
 def _members_named(survey: Survey, without: Sequence[str]) -> tuple[str, ...]:
-    """Resolve the arguments of ``--without`` to the names of surveyed members; raises UsageError."""
+    """Resolve the ``--without`` arguments to member names. Raises UsageError if one is not a surveyed member."""
     if not without:
         return ()
     known, hosts = names.of_survey(survey), {member.host for member in survey.members}
@@ -104,38 +115,39 @@ def _members_named(survey: Survey, without: Sequence[str]) -> tuple[str, ...]:
     for name, member in members.items():
         if not any(node.member == member and node.host in hosts for node in known.nodes):
             raise UsageError(
-                f"--without {quote(name)}: this is no surveyed member",
+                f"--without {quote(name)}: not a surveyed member",
                 code="not-a-member",
-                hint=f"if its host is certainly off: --powered-off {quote(name)}",
+                hint=f"if you are sure that the host is powered off, use `--powered-off {quote(name)}`",
             )
     return tuple(dict.fromkeys(members.values()))
 
 
 def new_run() -> str:
-    """A name for a run: when it was planned, and four random digits."""
+    """Return a new run ID, made of the current UTC time and four random hex digits."""
     return f"{datetime.datetime.now(datetime.UTC):%Y%m%d-%H%M%S}-{secrets.token_hex(2)}"
 
 
 def with_members(world: ClusterAccess, survey: Survey, powered_off: Sequence[str]) -> tuple[str, ...]:
-    """Return the hosts that are off and the members on them; raises UsageError for a name that is unknown or ambiguous."""
+    """Expand ``powered_off`` to both host and member names. Raises UsageError for an unknown or ambiguous name."""
     if not powered_off:
         return ()
     nodes = surveys.nodes_named(world, survey, powered_off)
-    as_typed = [name for name in powered_off if name not in nodes or nodes[name].answers]
+    verbatim = [name for name in powered_off if name not in nodes or nodes[name].answers]
     off = [name for node in nodes.values() if not node.answers for name in (node.host, *node.members, *node.voters)]
-    return tuple(dict.fromkeys(filter(None, [*off, *as_typed])))
+    return tuple(dict.fromkeys(filter(None, [*off, *verbatim])))
 
 
 def gate_powered_off(world: ClusterAccess, survey: Survey, powered_off: Sequence[str]) -> None:
-    """What was called powered off, and answers at one of its addresses, is not: exit 4.
+    """Raise Refused if a member that was declared powered off responds at any of its URLs.
 
-    It is tried from here and from every host that was surveyed: the operator's own way may be what is broken.
+    Each URL is probed from this machine and from every surveyed host, because the operator's own network may be at
+    fault.
     """
     hosts = {host.name: host for host in world.inventory.hosts}
     peers = [peer for member in survey.members if member.readable_db for peer in member.readable_db.peers]
     nodes = names.of_survey(survey).nodes if powered_off else ()
-    tried: list[Connection] = [LocalConnection("this machine")]
-    tried += [world.connections[host.name] for host in survey.hosts if not host.unreachable]
+    probe_hosts: list[Connection] = [LocalConnection("this machine")]
+    probe_hosts += [world.connections[host.name] for host in survey.hosts if not host.unreachable]
     for name in powered_off:
         member = hosts[name].member if name in hosts else ""
         urls = {
@@ -148,14 +160,16 @@ def gate_powered_off(world: ClusterAccess, survey: Survey, powered_off: Sequence
         }
         urls |= {url for node in nodes if node.is_called(name) and not node.answers for url in node.peer_urls}
         surveyed = {member.name for member in survey.members}
-        wanted = [(connection, url) for url in sorted(urls) for connection in tried] if name not in surveyed else []
-        answers = parallel_map(lambda pair: status.answers(*pair), wanted)
-        for (connection, url), answered in zip(wanted, answers, strict=True):
-            if answered:
+        probes = (
+            [(connection, url) for url in sorted(urls) for connection in probe_hosts] if name not in surveyed else []
+        )
+        responses = parallel_map(lambda pair: status.answers(*pair), probes)
+        for (connection, url), responded in zip(probes, responses, strict=True):
+            if responded:
                 raise Refused(
-                    f"{name} was declared powered off, but {url} answers (asked from {connection.name})",
+                    f"{name} was declared powered off, but {url} is reachable from {connection.name}",
                     code="member-running",
-                    hint="add it to the inventory, or stop it: it could form a cluster of its own",
+                    hint="add the member to the inventory or stop it, because it could form a separate cluster",
                 )
 
 
@@ -164,7 +178,7 @@ def _is_at(peer: Peer, address: str) -> bool:
 
 
 def save(made: Plan, path: Path) -> None:
-    """Write a plan to a new file; raises UsageError where there is one already, RequorumError where it cannot be written."""
+    """Write the plan ``made`` to a new file. Raises UsageError if the file exists, and RequorumError if the write fails."""
     gate_new(path)
     try:
         raw = msgspec.json.format(msgspec.json.encode(made), indent=1)
@@ -176,28 +190,31 @@ def save(made: Plan, path: Path) -> None:
 
 
 def gate_new(path: Path) -> None:
-    """Raise UsageError where a file that is to be written is there already, or may not be written."""
+    """Raise UsageError if ``path`` already exists, or if its parent is not a writable directory."""
     if path.exists():
         raise _exists(path)
     if not path.absolute().parent.is_dir():
-        raise UsageError(f"{path.absolute().parent} is no folder")
+        raise UsageError(f"{path.absolute().parent} is not a directory")
     if not os.access(path.absolute().parent, os.W_OK):
-        raise UsageError(f"{path}: this user may not write to that folder", hint="name another one")
+        raise UsageError(f"cannot create {path}: the directory is not writable", hint="choose a different directory")
 
 
 def _exists(path: Path) -> UsageError:
-    return UsageError(f"{path} exists already", hint="requorum overwrites nothing: choose another name")
+    return UsageError(f"{path} already exists", hint="choose a different file name")
 
 
 def load(path: Path) -> Plan:
-    """A plan that was saved; raises UsageError unless it is whole and makes sense."""
-    made = codec.load(path, Plan)
-    if made.switches:
-        raise UsageError(f"{path} is the plan of a {made.kind}", hint="type that command: it plans anew each time")
-    names = {member.name for member in made.members}
-    steps = [step for phase in made.phases for step in phase.steps]
-    if not journals.is_run_name(made.run) or not steps or any(step.member not in (*names, "") for step in steps):
+    """Load a saved recovery plan. Raises UsageError if the plan is invalid, or is for a shutdown or startup."""
+    plan = codec.load(path, Plan)
+    if plan.switches:
         raise UsageError(
-            f"{path}: this plan was edited, and is not valid any more", hint="make a new plan: requorum plan"
+            f"{path} is a {plan.kind} plan, which cannot be run from a file",
+            hint=f"run `requorum {plan.kind}`, which creates a new plan each time",
         )
-    return made
+    names = {member.name for member in plan.members}
+    steps = [step for phase in plan.phases for step in phase.steps]
+    if not journals.is_run_name(plan.run) or not steps or any(step.member not in (*names, "") for step in steps):
+        raise UsageError(
+            f"{path}: the plan was edited and is no longer valid", hint="run `requorum plan` to create a new plan"
+        )
+    return plan

@@ -1,4 +1,4 @@
-"""Could this cluster be recovered from this machine, if it died now? It needs no answer from etcd, and changes no host."""
+"""Check whether this machine could recover the cluster if it failed now. etcd may be down, and no host is changed."""
 
 import datetime
 import hashlib
@@ -40,27 +40,30 @@ from requorum.verdict.decide import decide
 from requorum.verdict.model import Finding
 
 _CRIO_WIPES = (
-    "CRI-O may delete its images after a power cut; keep the pause image and these in a registry or an archive that does not "
-    "depend on this cluster: {}"
+    "CRI-O may delete its images after a power cut; keep the pause image and the following images in a "
+    "registry or archive that does not depend on this cluster: {}"
 )
 
 
 def check_ready(world: ClusterAccess, *, powered_off: Sequence[str] = ()) -> Ready:
-    """Try all that a recovery needs, on every host at once, and write the result down. A host that fails is a finding."""
+    """Test the prerequisites for a recovery on all hosts, and save the report in the state directory.
+
+    Hosts in ``powered_off`` are skipped. A failure on a host is reported as a finding instead of being raised.
+    """
     look = partial(gather.survey_hosts, in_full=False, powered_off=powered_off)
     survey = look(world.inventory, world.connections, world.programs)
     survey = surveys.without_powered_off(world, survey, powered_off)
     verdict, run = decide(survey), f"by-hand-{plans.new_run()}"
-    tools = world.programs.folder if world.programs else ""
+    bin_dir = world.programs.folder if world.programs else ""
     members = {
-        member.host: recover.planned_member(member, "restore", "", survey, tools, run)
+        member.host: recover.planned_member(member, "restore", "", survey, bin_dir, run)
         for member in survey.members
         if not readiness.not_understood(member)
     }
-    tried = parallel_map(lambda host: list(_tried(world, survey, host, members.get(host.name))), survey.hosts)
+    host_results = parallel_map(lambda host: list(_tried(world, survey, host, members.get(host.name))), survey.hosts)
     findings = [
         Finding(code=readiness.CODES[name], level=level, subject=host.name, text=fault, name=name)
-        for host, results in zip(survey.hosts, tried, strict=True)
+        for host, results in zip(survey.hosts, host_results, strict=True)
         for name, level, fault in results
         if fault
     ]
@@ -69,7 +72,7 @@ def check_ready(world: ClusterAccess, *, powered_off: Sequence[str] = ()) -> Rea
         findings.append(readiness.of_credentials(problem))
     findings += readiness.holes(survey, verdict, plans.with_members(world, survey, powered_off))
     findings, accepted = check.without_accepted(findings, world.inventory.accepted)
-    whole = bool(members) and len(members) == len(survey.members) and not verdict.unsurveyed
+    all_known = bool(members) and len(members) == len(survey.members) and not verdict.unsurveyed
     report = Ready(
         cluster=verdict.cluster,
         at=survey.at,
@@ -77,7 +80,7 @@ def check_ready(world: ClusterAccess, *, powered_off: Sequence[str] = ()) -> Rea
         state=check.state_of(findings),
         hosts=tuple(
             ReadyHost(name=host.name, passed=_passed(results), facts=_facts(survey, host, members.get(host.name)))
-            for host, results in zip(survey.hosts, tried, strict=True)
+            for host, results in zip(survey.hosts, host_results, strict=True)
         ),
         findings=tuple(findings),
         accepted=accepted,
@@ -86,26 +89,26 @@ def check_ready(world: ClusterAccess, *, powered_off: Sequence[str] = ()) -> Rea
         runbook=manual_recovery.runbook(
             list(members.values()), survey.hosts, run, auth_enabled=user_store(survey).enabled
         )
-        if whole
+        if all_known
         else (),
     )
     return _written_down(report, _path(world.inventory))
 
 
 def _room_here(survey: Survey) -> list[Finding]:
-    """Check that this machine has room for what a recovery copies from hosts without Python."""
+    """Check that this machine has enough free space for the files that a recovery copies from hosts without Python."""
     hosts = tuple(host.name for host in survey.hosts if not host.python and "etcd" in host.roles)
     if not hosts:
         return []
-    builds_here = all(member.host in hosts for member in survey.members if member.reachable)
-    need = space.room_for_copies(survey, hosts, built=_largest_db(survey) if builds_here else 0)
+    builds_locally = all(member.host in hosts for member in survey.members if member.reachable)
+    need = space.room_for_copies(survey, hosts, built=_largest_db(survey) if builds_locally else 0)
     free = files.free_bytes(state_folder().absolute())
     text = (
-        f"{free >> 20} MiB are free in {state_folder()}, and a recovery copies up to {need >> 20} MiB there from "
-        f"{', '.join(hosts)}; {ROOM_HINT}"
+        f"only {free >> 20} MiB is free in {state_folder()}, but a recovery needs up to {need >> 20} MiB for "
+        f"copies from {', '.join(hosts)}; {ROOM_HINT}"
     )
-    short = Finding(code="no-space", level="danger", subject="this machine", text=text, name="room")
-    return [short] if free < need else []
+    shortage = Finding(code="no-space", level="danger", subject="this machine", text=text, name="room")
+    return [shortage] if free < need else []
 
 
 def _largest_db(survey: Survey) -> int:
@@ -113,7 +116,7 @@ def _largest_db(survey: Survey) -> int:
 
 
 def last(inventory: Inventory) -> Ready | None:
-    """What was last written down for these hosts; None where nothing was, or it cannot be read."""
+    """Return the last saved readiness report for an inventory, or None if it is missing or unreadable."""
     try:
         return decoding.from_json(files.read_file(_path(inventory)), Ready)
     except (OSError, ValueError, msgspec.DecodeError):
@@ -121,9 +124,13 @@ def last(inventory: Inventory) -> Ready | None:
 
 
 def _path(inventory: Inventory) -> Path:
-    """By name and hosts: a cluster's id changes with every rebuild, and many are called alike."""
+    """Return the path of a cluster's saved readiness report.
+
+    The path depends on the cluster's name and hosts, because the ID changes with every rebuild and names are not
+    unique.
+    """
     hosts = sorted(f"{host.name} {host.address.host}" for host in inventory.hosts)
-    encoding = sys.getfilesystemencoding()  # the locale may lack a character of the name
+    encoding = sys.getfilesystemencoding()  # the locale may be unable to encode the name
     name = inventory.cluster.encode(encoding, "replace").decode(encoding)
     return state_folder() / "ready" / f"{name}-{hashlib.sha256(repr(hosts).encode()).hexdigest()[:8]}.json"
 
@@ -134,10 +141,11 @@ def _written_down(report: Ready, path: Path) -> Ready:
         files.write_durably(path, msgspec.json.encode(report))
     except OSError as err:
         text = (
-            f"{path.parent}: {err.strerror}: a run could not keep its journal; REQUORUM_STATE_DIR names another folder"
+            f"cannot write to {path.parent} ({err.strerror}), so a run could not save its journal; set "
+            "REQUORUM_STATE_DIR to a writable directory"
         )
-        found = Finding(code="state-dir-unwritable", level="danger", subject="this machine", text=text)
-        return replace(report, state="critical", findings=(*report.findings, found))
+        finding = Finding(code="state-dir-unwritable", level="danger", subject="this machine", text=text)
+        return replace(report, state="critical", findings=(*report.findings, finding))
     return report
 
 
@@ -146,50 +154,68 @@ def _passed(results: Sequence[Tried]) -> tuple[str, ...]:
     return tuple(dict.fromkeys(name for name, _, _ in results if name not in failed))
 
 
-def _tried(world: ClusterAccess, survey: Survey, host: HostEvidence, member: PlanMember | None) -> Iterator[Tried]:
+def _tried(
+    cluster_access: ClusterAccess, survey: Survey, host: HostEvidence, member: PlanMember | None
+) -> Iterator[Tried]:
     if host.unreachable:
-        address = next(one.address for one in world.inventory.hosts if one.name == host.name)
-        why = host.unreachable.removeprefix(f"{host.name}: ")
-        yield "ssh", "danger", f"not reached: {why}; {client.hint_of(address, why)}"
+        address = next(candidate.address for candidate in cluster_access.inventory.hosts if candidate.name == host.name)
+        reason = host.unreachable.removeprefix(f"{host.name}: ")
+        yield "ssh", "danger", f"unreachable: {reason}; {client.hint_of(address, reason)}"
         return
     if not host.address.local:
         yield from (("ssh", "danger", ""), ("host key", "danger", ""), ("root", "danger", ""))
-        if world.connections.sudo_unresolved(host.name):
+        if cluster_access.connections.sudo_unresolved(host.name):
             yield "sudo-dns", "warning", SUDO_UNRESOLVED
     elif os.geteuid() and (host.services or (member and member.deployment.supervised)):
-        yield "root", "danger", "only root can stop its units: type it again with sudo"
-    yield from readiness.of_host(survey, host, brought=world.programs is not None)
+        yield "root", "danger", "only root can stop this host's systemd units; rerun this command with sudo"
+    yield from readiness.of_host(survey, host, brought=cluster_access.programs is not None)
     try:
-        yield from _asked(world.connections[host.name], survey, host, member)
+        yield from _asked(cluster_access.connections[host.name], survey, host, member)
     except (RequorumError, OSError) as err:
-        yield "host", "danger", f"it could not be checked to the end: {err}"
+        yield "host", "danger", f"the checks on this host could not be completed: {err}"
 
 
 def _asked(connection: Connection, survey: Survey, host: HostEvidence, member: PlanMember | None) -> Iterator[Tried]:
-    """What no survey asks. Any member may be where the source is built, so each needs the room for that."""
-    db = _largest_db(survey)
-    written, images = {}, [image for pod in host.pods for image in pod.images]
+    """Check a host's free space, configuration and images, which the survey does not cover.
+
+    Any member may be chosen to build the snapshot, so every member needs enough space for that.
+    """
+    db_size = _largest_db(survey)
+    space_needed, images = {}, [image for pod in host.pods for image in pod.images]
     if member is not None:
-        place = member.place
-        need = written[place.data_dir] = max(disk_probe.room_to_build(db), place.used + disk_probe.START_BYTES)
-        short = f"{place.free >> 20} MiB are free beside {place.data_dir}, and a recovery needs up to {need >> 20} MiB"
-        yield "room", "danger", short if place.free < need else ""
+        layout = member.place
+        need = space_needed[layout.data_dir] = max(
+            disk_probe.room_to_build(db_size), layout.used + disk_probe.START_BYTES
+        )
+        shortage = (
+            f"only {layout.free >> 20} MiB is free next to {layout.data_dir}, but a recovery needs up to {need >> 20} "
+            "MiB"
+        )
+        yield "room", "danger", shortage if layout.free < need else ""
         path = connection.call(member_files.locked, [Path(name) for name in member.deployment.files])
-        yield "settings", "danger", path and f"{path} may not be changed: chattr -i -a {quote(path)}"
+        yield (
+            "settings",
+            "danger",
+            path and f"{path} is write-protected; run `chattr -i -a {quote(path)}` to allow changes",
+        )
         yield "settings", "danger", name_resolution.fault(connection, member.config)
         images += filter(None, [member.pod_image])
     if images:
         yield from _images(connection, images)
-        yield "image-gc", "warning", kubelet.disk_pressure(connection, written)
+        yield "image-gc", "warning", kubelet.disk_pressure(connection, space_needed)
 
 
 def _images(connection: Connection, images: Sequence[str]) -> Iterator[Tried]:
-    """Check that the images are on the host, and would survive a power cut."""
+    """Check that the container images are on the host and would survive a power cut."""
     socket = kubelet.read(connection).socket
-    if down := kubelet.runtime_fault(connection):
-        yield "images", "danger", f"its images cannot be looked for: {down}"
+    if error := kubelet.runtime_fault(connection):
+        yield "images", "danger", f"container images cannot be checked: {error}"
     elif not connection.call(cri.has_client, socket):
-        yield "images", "warning", f"its images were not checked: install crictl to query {socket}"
+        yield (
+            "images",
+            "warning",
+            f"container images were not checked; install crictl so that requorum can query {socket}",
+        )
     else:
         yield from (("images", "danger", kubelet.lacks_image(connection, image)) for image in images)
     if "crio" in socket:
@@ -200,24 +226,26 @@ def _facts(survey: Survey, host: HostEvidence, member: PlanMember | None) -> dic
     facts = {
         "roles": ", ".join(host.roles),
         "log in": "this machine" if host.address.local else client.login(host.address),
-        "stopped with etcd": ", ".join([*(pod.program for pod in host.pods), *(one.unit for one in host.services)]),
+        "stopped with etcd": ", ".join(
+            [*(pod.program for pod in host.pods), *(service.unit for service in host.services)]
+        ),
     }
     if member is not None:
-        config, seen = member.config, next(one for one in survey.members if one.host == host.name)
+        config, evidence = member.config, next(candidate for candidate in survey.members if candidate.host == host.name)
         facts |= {
             "member": config.name,
             "etcd": f"{member.tools.version} ({member.deployment.kind})",
-            "programs": member.deployment.image or ("" if seen.binaries is None else seen.binaries.folder),
+            "programs": member.deployment.image or ("" if evidence.binaries is None else evidence.binaries.folder),
             "configuration": ", ".join(member.deployment.files),
             "data dir": member.place.data_dir,
             "WAL dir": member.place.wal_dir,
             "peer URLs": ", ".join(config.peer_urls),
             "client URL": config.endpoint,
-            "certificates valid until": _first_expiry(seen),
+            "certificates valid until": _first_expiry(evidence),
         }
     return {name: text for name, text in facts.items() if text}
 
 
 def _first_expiry(member: MemberEvidence) -> str:
-    ends = [certificate.not_after for certificate in member.certificates if not certificate.fault]
-    return f"{datetime.datetime.fromtimestamp(min(ends), datetime.UTC):%Y-%m-%d}" if ends else ""
+    expiries = [certificate.not_after for certificate in member.certificates if not certificate.fault]
+    return f"{datetime.datetime.fromtimestamp(min(expiries), datetime.UTC):%Y-%m-%d}" if expiries else ""

@@ -1,4 +1,4 @@
-"""Copied data dirs in, a proper snapshot out."""
+"""Build a restorable etcd snapshot from copies of data dirs."""
 
 import os
 import shutil
@@ -38,80 +38,93 @@ def rebuild(
     snapshots: Sequence[str] = (),
     seen_revision: int = 0,
 ) -> Rebuilt:
-    """Build the best snapshot that some copied data dirs hold: the db, and the log replayed onto it by a real etcd.
+    """Build the most complete snapshot possible from copied data dirs, using a temporary etcd to replay the WAL.
 
-    The dirs are only read; ``target`` is a new file; etcd's programs are those of ``etcd_dir``, else of the PATH. ``source``
-    names what to build, as the survey calls it. Raises Refused where nothing is to be built, and where what was built does not
-    hold what other disks hold, unless it was named.
+    - ``dirs``, ``wal_dirs``: the data dirs and any separate WAL directories, which are only read
+    - ``target``: the snapshot file to create
+    - ``etcd_dir``: the directory of the etcd binaries, or None to search PATH
+    - ``source``: the ID of the source to build, as listed by the survey; empty to follow the verdict
+    - ``snapshots``: extra snapshot files to consider as sources
+    - ``seen_revision``: a revision that the cluster is known to have served, or 0
+
+    Raises UsageError if ``target`` exists or is inside an input, and NoSource if no data is usable. Raises Refused if a
+    safety check fails, for example if the result lacks data from other disks and ``source`` was not given.
     """
     target = target.absolute()
     _gate_target(target, (*dirs, *wal_dirs))
-    programs = find_programs(etcd_dir, None)
-    judged = surveys.judged(
-        surveys.survey_dirs(dirs, snapshots, wal_dirs, in_full=True, programs=programs), seen_revision
+    binaries = find_programs(etcd_dir, None)
+    assessment = surveys.judged(
+        surveys.survey_dirs(dirs, snapshots, wal_dirs, in_full=True, programs=binaries), seen_revision
     )
-    survey, verdict = judged.survey, judged.verdict
+    survey, verdict = assessment.survey, assessment.verdict
     _gate_dead(survey)
     _gate_verdict(survey, verdict, named=bool(source))
     chosen = _choose(survey, verdict, source)
-    folder = Path(tempfile.mkdtemp(prefix=".requorum-", dir=target.parent))
+    directory = Path(tempfile.mkdtemp(prefix=".requorum-", dir=target.parent))
     try:
-        made = build.build(recipe_of(chosen, _parts(chosen, survey)), folder / target.name, folder / "bench", programs)
-        audited = _audited(survey, verdict, folder / target.name)
-        if audited.differ and not source:
+        built = build.build(
+            recipe_of(chosen, _parts(chosen, survey)), directory / target.name, directory / "bench", binaries
+        )
+        audit_result = _audited(survey, verdict, directory / target.name)
+        if audit_result.differ and not source:
             raise Refused(
-                f"{chosen.id} was built, and does not hold what other disks hold: {'; '.join(audited.differ)}",
+                f"the snapshot built from {chosen.id} does not match the data on other disks: "
+                f"{'; '.join(audit_result.differ)}",
                 code="source-differs",
                 changed="nothing was written",
-                hint=f"keep every disk; a source that you name yourself is taken in spite of that: --source {quote(chosen.id)}",
+                hint=f"preserve every disk; to use this source anyway, add `--source {quote(chosen.id)}`",
             )
-        os.replace(folder / target.name, target)
+        os.replace(directory / target.name, target)
     except OSError as err:
         raise RequorumError(f"{err.filename or target}: {err.strerror}", changed="nothing was written") from err
     finally:
-        shutil.rmtree(folder, ignore_errors=True)
+        shutil.rmtree(directory, ignore_errors=True)
     report = with_warnings(
         Rebuild(
-            snapshot=replace(made, path=str(target)),
+            snapshot=replace(built, path=str(target)),
             source=chosen,
             proof=verdict.proof,
             warnings=(),
-            audit=audited,
+            audit=audit_result,
         ),
-        _warnings(survey, verdict, chosen, audited, named=bool(source)),
+        _warnings(survey, verdict, chosen, audit_result, named=bool(source)),
     )
-    return Rebuilt(judged=judged, report=report)
+    return Rebuilt(judged=assessment, report=report)
 
 
-def _gate_target(target: Path, read: Sequence[Path]) -> None:
-    """Refuse to overwrite anything, and to write into what is only read."""
+def _gate_target(target: Path, inputs: Sequence[Path]) -> None:
+    """Raise UsageError if ``target`` already exists or is inside one of the input directories."""
     plans.gate_new(target)
     real = Path(os.path.realpath(target))
-    for folder in read:
-        if Path(os.path.realpath(folder)) in real.parents:
-            raise UsageError(f"{target} lies inside {folder}, which is only read", hint="write it somewhere else")
+    for directory in inputs:
+        if Path(os.path.realpath(directory)) in real.parents:
+            raise UsageError(
+                f"{target} is inside the input directory {directory}, which must not be modified",
+                hint="choose a path outside the input directories",
+            )
 
 
 def _gate_dead(survey: Survey) -> None:
     for member in survey.members:
         if member.known_process and member.known_process.running:
             raise Refused(
-                f"{member.data_dir}: a live process holds it (pid {', '.join(map(str, member.known_process.pids))})",
+                f"{member.data_dir} is in use by a running process (pid "
+                f"{', '.join(map(str, member.known_process.pids))})",
                 code="member-running",
-                hint="copy the data dir after etcd is stopped, or take a snapshot: etcdctl snapshot save",
+                hint="stop etcd before copying the data dir, or run `etcdctl snapshot save` to take a snapshot",
             )
 
 
 def _gate_verdict(survey: Survey, verdict: Verdict, *, named: bool) -> None:
     if verdict.rebuild_refusal:
         raise Refused(verdict.rebuild_refusal, code=verdict.rebuild_refusal_code, hint=verdict.rebuild_hint)
-    why, hint = leftovers.v2_refusal(survey)
-    if why and not named:
-        raise Refused(why, code="v2-keys", hint=hint)
+    reason, hint = leftovers.v2_refusal(survey)
+    if reason and not named:
+        raise Refused(reason, code="v2-keys", hint=hint)
 
 
 def _audited(survey: Survey, verdict: Verdict, built: Path) -> Audit:
-    """Compare what was built with every db that counts."""
+    """Compare the built snapshot with the db of each member that the verdict relies on."""
     names = witnesses(verdict)
     others = [
         audit.Db(name=member.name, host=LocalConnection(), path=member.readable_db.path)
@@ -121,30 +134,38 @@ def _audited(survey: Survey, verdict: Verdict, built: Path) -> Audit:
     return audit.audit(audit.Db(name="source", host=LocalConnection(), path=str(built)), others)
 
 
-def _warnings(survey: Survey, verdict: Verdict, source: Source, audited: Audit, *, named: bool) -> tuple[Reason, ...]:
-    """What makes it end with exit 3: as a recovery from this source would."""
-    out = list(gates.chosen_against(verdict, source)) if named else []
-    why = source.loss.unproven
-    if not source.loss.known and not why:
-        why = source.loss.why[0] if source.loss.why else "the loss cannot be known"
-    out += unproven_warning(why)
+def _warnings(
+    survey: Survey, verdict: Verdict, source: Source, audit_result: Audit, *, named: bool
+) -> tuple[Reason, ...]:
+    """Return the warnings that a recovery from ``source`` would also give. Any warning results in exit code 3."""
+    warnings = list(gates.chosen_against(verdict, source)) if named else []
+    reason = source.loss.unproven
+    if not source.loss.known and not reason:
+        reason = source.loss.why[0] if source.loss.why else "the data loss cannot be determined"
+    warnings += unproven_warning(reason)
     if source.revision < survey.seen_revision:
-        out.append(seen_warning(survey.seen_revision, source.revision))
+        warnings.append(seen_warning(survey.seen_revision, source.revision))
     if keys := leftovers.v2_keys(survey):
-        out.append(Reason(code="v2-keys-dropped", text=f"not in it: {keys}"))
-    return (*out, *(Reason(code="source-differs", text=f"not in it: {difference}") for difference in audited.differ))
+        warnings.append(Reason(code="v2-keys-dropped", text=f"the snapshot does not include {keys}"))
+    return (
+        *warnings,
+        *(
+            Reason(code="source-differs", text=f"the snapshot omits data from {difference}")
+            for difference in audit_result.differ
+        ),
+    )
 
 
 def _parts(source: Source, survey: Survey) -> tuple[Part, ...]:
     wal_dirs = {member.name: member.wal_dir for member in survey.members}
     return tuple(
-        Part(wal_dir=piece.wal_dir or wal_dirs[piece.member], first=piece.first, last=piece.last)
-        for piece in source.pieces
+        Part(wal_dir=wal_slice.wal_dir or wal_dirs[wal_slice.member], first=wal_slice.first, last=wal_slice.last)
+        for wal_slice in source.pieces
     )
 
 
 def _choose(survey: Survey, verdict: Verdict, source_id: str) -> Source:
-    """The source that is built; what the disks leave undecided is decided by naming it."""
+    """Choose the source to build. Raises Refused if the verdict is undecided and ``source_id`` is empty."""
     if verdict.kind == model.UNDECIDED and not source_id:
         raise Refused(verdict.summary, code="undecided", hint=gates.how_to_decide(verdict))
     return gates.choose(survey, verdict, source_id)

@@ -1,4 +1,4 @@
-"""The record of a run: read off its journal, and kept for good when its old data goes."""
+"""Summarize runs from their journals, and archive a permanent record of each run when it is cleaned up."""
 
 import datetime
 import itertools
@@ -27,7 +27,7 @@ from requorum.verdict.model import Loss
 
 
 def of(journal: Journal) -> RunRow:
-    """What a journal says so far."""
+    """Summarize a run's current state from its journal."""
     plan = journal.plan
     loss = (
         plan.source.loss
@@ -67,37 +67,39 @@ def _seconds(journal: Journal) -> float | None:
 
 
 def is_partly_back(journal: Journal) -> bool:
-    """Whether a rollback has come to its end on some hosts, and not on others."""
-    still_open = rollback.open_members(journal)
-    return journal.state == journals.ROLLING_BACK and 0 < len(still_open) < len(journal.plan.members)
+    """Return whether a rollback has finished on some hosts but not on others."""
+    pending = rollback.open_members(journal)
+    return journal.state == journals.ROLLING_BACK and 0 < len(pending) < len(journal.plan.members)
 
 
 def state_of(journal: Journal) -> str:
-    """What has become of a run."""
+    """Return a run's state as listed by ``requorum runs``."""
     if journal.successor and journal.state == journals.FINISHED:
         return f"taken over by {journal.successor}"
     return journal.state or ("stopped or running" if journal.begun else "not begun")
 
 
 def close(journal: Journal) -> None:
-    """Move a run that was cleaned up among the records, with its plan and journal. One that is taken up again, for a host that
-    came back, gets a second record."""
+    """Archive the plan, journal and summary of a run that has been cleaned up.
+
+    If the run is cleaned up again for a host that has come back, it gets a second record.
+    """
     now = datetime.datetime.now(datetime.UTC).isoformat(timespec="milliseconds")
     row = replace(of(journal), cleaned_up=now, cleaned_by=journals.operator_here())
     hooks_journal.remove_output(journal)
     if journal.path.exists():
-        os.truncate(journal.path, journal.path.stat().st_size)  # gives back the room that was reserved behind it
+        os.truncate(journal.path, journal.path.stat().st_size)  # frees the space reserved past the end of the file
     files.write_durably(
         journal.folder / "record.json", msgspec.json.encode({"schema": formats.RECORD, **msgspec.to_builtins(row)})
     )
-    folder = state_folder() / "records"
-    files.make_dir(folder)
-    places = (folder / (f"{row.run}.{number}" if number else row.run) for number in itertools.count())
-    files.rename_durably(journal.folder, next(place for place in places if not place.exists()))
+    directory = state_folder() / "records"
+    files.make_dir(directory)
+    paths = (directory / (f"{row.run}.{number}" if number else row.run) for number in itertools.count())
+    files.rename_durably(journal.folder, next(path for path in paths if not path.exists()))
 
 
 def closed_plan(run: str) -> Plan | None:
-    """Return the plan of a run that was cleaned up from this machine, if it can be read."""
+    """Return the plan of a run in this machine's archive, or None if it is missing or unreadable."""
     path = state_folder() / "records" / run / "plan.json"
     try:
         return codec.decode(files.read_file(path), Plan) if journals.is_run_name(run) else None
@@ -106,28 +108,32 @@ def closed_plan(run: str) -> Plan | None:
 
 
 def finished_journal(run: str, connections: Connections, absent: Mapping[str, str]) -> Journal | None:
-    """Return the journal of a run that was cleaned up from this machine, if it had finished and is about these hosts."""
-    plan, folder = closed_plan(run), state_folder() / "records" / run
+    """Return an archived run's journal, or None unless the run finished and ``connections`` covers all its members.
+
+    ``absent`` maps each host that must not be contacted to the reason.
+    """
+    plan, directory = closed_plan(run), state_folder() / "records" / run
     if plan is None or not {member.host for member in plan.members} <= set(connections.names()):
         return None
-    journal = journals.of_plan(plan, connections, absent, folder)
+    journal = journals.of_plan(plan, connections, absent, directory)
     if journal.state != journals.FINISHED:
         return None
-    # A host that missed the end must not be what says that the run has finished.
-    alone = journals.of_plan(plan, None, dict.fromkeys(connections.names(), "not asked"), folder)
-    return journal if alone.state == journals.FINISHED else None
+    # The local journal must show on its own that the run finished. A host that missed the end cannot be trusted on
+    # that.
+    local_journal = journals.of_plan(plan, None, dict.fromkeys(connections.names(), "not contacted"), directory)
+    return journal if local_journal.state == journals.FINISHED else None
 
 
 def closed() -> tuple[list[RunRow], list[str]]:
-    """The records of all runs that were cleaned up, and why those that cannot be read cannot."""
-    rows, faults = [], []
-    for folder in sorted(state_folder().glob("records/*")):
+    """Return the records of all archived runs, and an error message for each record that cannot be read."""
+    rows, errors = [], []
+    for directory in sorted(state_folder().glob("records/*")):
         try:
-            stored = decoding.from_json(files.read_file(folder / "record.json"), dict)
-            formats.require(stored, formats.RECORD, str(folder / "record.json"))
+            stored = decoding.from_json(files.read_file(directory / "record.json"), dict)
+            formats.require(stored, formats.RECORD, str(directory / "record.json"))
             rows.append(decoding.from_builtins(stored, RunRow))
         except UsageError as err:
-            faults.append(err.message)
+            errors.append(err.message)
         except (OSError, ValueError, msgspec.DecodeError) as err:
-            faults.append(f"{folder / 'record.json'} cannot be read: {err}")
-    return rows, faults
+            errors.append(f"{directory / 'record.json'} cannot be read: {err}")
+    return rows, errors

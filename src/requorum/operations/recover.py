@@ -1,4 +1,4 @@
-"""Survey, decide, plan, and carry it out; or go on with a run that was begun."""
+"""Plan and execute a recovery, or resume an interrupted one."""
 
 import contextlib
 import math
@@ -51,9 +51,11 @@ def recover(
     without: Sequence[str] = (),
     seen_revision: int = 0,
 ) -> Recovery:
-    """Recover the cluster of these hosts; what is named is what :func:`requorum.operations.plan.plan_recovery` takes.
+    """Survey the cluster, plan and execute its recovery, and run the after-recovery hooks.
 
-    Raises Refused before anything is changed, StoppedMidway after: then ``resume`` goes on, ``rollback`` takes back.
+    See :func:`requorum.operations.plan.plan_recovery` for the keyword arguments and planning errors. Raises Refused if
+    a safety check fails or the operator declines, and Locked if another run holds a lock. Raises StoppedMidway if a
+    step fails after a change; the run can then be resumed or rolled back.
     """
     operator.gate_presence()
     planned = plans.plan_recovery(
@@ -69,7 +71,11 @@ def recover(
 
 
 def begin(planned: Planned, world: ClusterAccess, operator: Operator, *, take_over: bool = False) -> Recovery:
-    """Carry out what was planned just now; what was surveyed is kept beside the run's journal."""
+    """Show a new plan, ask for confirmation, and execute it. Hooks are not run.
+
+    Set ``take_over`` only if the holder of an existing lock is known to be dead. Raises Refused, Locked or
+    StoppedMidway.
+    """
     if not take_over:
         _gate_unfinished(planned, world)
     operator.show(planned)
@@ -80,143 +86,174 @@ def begin(planned: Planned, world: ClusterAccess, operator: Operator, *, take_ov
     )
 
 
-def _gate_unfinished(planned: Planned, world: ClusterAccess) -> None:
-    """Raise Locked before anything is shown or asked if an unfinished run holds a lock that this one needs."""
-    blockers = Blockers(world, SurveyAndVerdict(survey=planned.survey, verdict=planned.verdict))
+def _gate_unfinished(planned: Planned, cluster_access: ClusterAccess) -> None:
+    """Raise Locked if an unfinished run holds a lock that the plan needs, so that the operator is not prompted in vain."""
+    blockers = Blockers(cluster_access, SurveyAndVerdict(survey=planned.survey, verdict=planned.verdict))
     members = {member.host: member for member in planned.plan.members}
-    for held in blockers.locks:
-        if held.host in members and blockers.is_unfinished(held.run) and (held.live or not is_power_run(held.run)):
-            host, member = world.connections[held.host], members[held.host]
-            if still := lock.read(host, member):
-                error = lock.of_another(host, member, still)
-                if blockers.standing(held.run).state == journals.ROLLING_BACK and not held.live:
-                    error.hint = f"it is partly rolled back; to finish that, run: {blockers.finishing(held.run)}"
+    for host_lock in blockers.locks:
+        if (
+            host_lock.host in members
+            and blockers.is_unfinished(host_lock.run)
+            and (host_lock.live or not is_power_run(host_lock.run))
+        ):
+            host, member = cluster_access.connections[host_lock.host], members[host_lock.host]
+            if lock_info := lock.read(host, member):
+                error = lock.of_another(host, member, lock_info)
+                if blockers.standing(host_lock.run).state == journals.ROLLING_BACK and not host_lock.live:
+                    error.hint = (
+                        "the run that holds the lock is partially rolled back; run "
+                        f"`{blockers.finishing(host_lock.run)}` to finish the rollback"
+                    )
                 raise error
 
 
 def gate_outage(plan: Plan, connections: Connections, programs: Binaries | None, operator: Operator) -> None:
-    """Ask whether a recovery may begin, unless its first step is known to fail."""
+    """Ask the operator to confirm the outage, after checking that the plan's first step can succeed.
+
+    ``programs`` holds the local etcd binaries, if any. Raises Refused if the operator declines.
+    """
     if not operator.yes and plan.kind != "replace member":
         precheck.check(plan, connections, programs)
     operator.gate_outage(plan)
 
 
 def begun(planned: Planned, connections: Connections) -> Journal:
-    """The journal of a run that was planned just now, with what was surveyed beside it."""
+    """Create the journal for a new run, and save the survey next to it. Raises UsageError if the run already exists."""
     journal = _journal(planned.plan, connections)
-    kept = SurveyAndVerdict(survey=planned.survey, verdict=planned.verdict)
-    files.write_durably(journal.folder / "survey.json", msgspec.json.encode(kept))
+    assessment = SurveyAndVerdict(survey=planned.survey, verdict=planned.verdict)
+    files.write_durably(journal.folder / "survey.json", msgspec.json.encode(assessment))
     return journal
 
 
 def recover_saved(plan: Plan, at: HostSelection, operator: Operator) -> Recovery:
-    """Carry out a plan that was saved, if the disks still say what it was made from."""
+    """Execute a saved plan, then run the after-recovery hooks.
+
+    Raises Refused if the plan no longer matches the disks or is not confirmed, Locked if another run holds a lock, and
+    StoppedMidway if a step fails after a change.
+    """
     operator.gate_presence()
     operator.gate_name(plan.cluster)
-    programs = hosts.programs_of_plan(plan, at)
+    binaries = hosts.programs_of_plan(plan, at)
     with hosts.of_plan(plan, at) as connections:
-        _gate_world(plan, connections, programs, operator)
+        _gate_world(plan, connections, binaries, operator)
         access.warn_if_missing(plan, connections, at.tell)
-        gate_outage(plan, connections, programs, operator)
-        report = _whole(carry_out(_journal(plan, connections), programs, operator, fresh=True))
+        gate_outage(plan, connections, binaries, operator)
+        report = _whole(carry_out(_journal(plan, connections), binaries, operator, fresh=True))
     return after_recovery.finish(report, at, operator)
 
 
 def resume(
     run: str, at: HostSelection, operator: Operator, *, take_over: bool = False, without: Sequence[str] = ()
 ) -> Recovery:
-    """Go on with a run that was interrupted, from its journal: here, or from what lies on its hosts. ``take_over``: the holder
-    of its lock is certainly gone; ``without`` are hosts that are, where the others are enough."""
+    """Resume an interrupted run from its journal, which is fetched from the hosts if this machine has no copy.
+
+    - ``take_over``: take over an existing lock; set this only if its holder is known to be dead
+    - ``without``: hosts to leave out, provided that the remaining hosts are sufficient
+
+    Raises UsageError if the run has ended, is being rolled back, or is a shutdown or startup. Raises Refused, Locked or
+    StoppedMidway if the run cannot continue.
+    """
     with opened(run, at, without) as journal, by_state(journal):
         gate_recovery(journal)
         if journal.state:
-            raise UsageError(f"run {run} is {journal.state}", hint=hints.hint(journal))
+            raise UsageError(f"run {run} is already {journal.state}", hint=hints.hint(journal))
         operator.gate_presence()
         operator.gate_name(journal.plan.cluster)
         leaving = gate_absent(journal, without)
-        programs = hosts.programs_of_plan(journal.plan, at)
+        binaries = hosts.programs_of_plan(journal.plan, at)
         context = run_hosts.context_of(journal, at)
         member_api.require_root(context)
         access.warn_if_missing(journal.plan, context.connections, at.tell)
-        report = _whole(carry_out(journal, programs, operator, take_over=take_over, leaving=leaving))
+        report = _whole(carry_out(journal, binaries, operator, take_over=take_over, leaving=leaving))
     return after_recovery.finish(report, at, operator)
 
 
 def gate_recovery(journal: Journal) -> None:
-    """Raise UsageError for a shutdown or a startup: their own operations go on with them."""
+    """Raise UsageError if the run is a shutdown or a startup, which are resumed and undone by their own operations."""
     if journal.plan.switches:
         raise UsageError(
-            f"run {journal.plan.run} is a {journal.plan.kind}: it has moved no data",
-            hint="requorum startup switches everything on, requorum shutdown off",
+            f"run {journal.plan.run} is a {journal.plan.kind} and did not move any data",
+            hint="run `requorum startup` to start the cluster, or `requorum shutdown` to stop it",
         )
 
 
 def remaining(run: str, at: HostSelection) -> list[str]:
-    """What is left of a run, as the lines of a runbook; changes nothing on its hosts."""
+    """Return a run's remaining steps as runbook lines. Raises UsageError if the run has ended or is being rolled back."""
     with opened(run, at) as journal:
         if journal.state:
-            raise UsageError(f"run {run} is {journal.state}", hint=hints.hint(journal))
+            raise UsageError(f"run {run} is already {journal.state}", hint=hints.hint(journal))
         return runbook.rest_as_text(journal.plan, tuple(journal.done))
 
 
 def gate_absent(journal: Journal, without: Sequence[str]) -> dict[str, str]:
-    """The hosts that the run is to do without from now on. Raises StoppedMidway while others do not answer, Refused where those
-    that are left are not enough, or one that was called gone lives."""
-    silent = {name: why for name, why in journal.absent.items() if name not in journal.left_out}
-    if lost := {name: why for name, why in silent.items() if name not in hosts_named(journal.plan, without)}:
+    """Exclude the hosts in ``without`` from the rest of a run, and return each newly excluded host with the reason.
+
+    Raises StoppedMidway if any other host is unreachable. Raises Refused if the run needs an excluded host, or if etcd
+    still responds on one.
+    """
+    unavailable = {name: cause for name, cause in journal.absent.items() if name not in journal.left_out}
+    if unexpected := {
+        name: cause for name, cause in unavailable.items() if name not in hosts_named(journal.plan, without)
+    }:
         raise StoppedMidway(
-            "; ".join(f"{name}: {why}" for name, why in lost.items()),
+            "; ".join(f"{name}: {cause}" for name, cause in unexpected.items()),
             changed=hints.changed(journal),
-            hint=hints.hint(journal, [*silent]),
+            hint=hints.hint(journal, [*unavailable]),
         )
-    if not silent:
+    if not unavailable:
         return {}
-    if why := hints.why_not_without(journal, [*silent]):
+    if cause := hints.why_not_without(journal, [*unavailable]):
         raise Refused(
-            f"the run cannot go on without {', '.join(silent)}: {why}",
+            f"the run cannot continue without {', '.join(unavailable)}: {cause}",
             code="host-needed",
             changed=hints.changed(journal),
-            hint=hints.hint(journal, [*silent]),
+            hint=hints.hint(journal, [*unavailable]),
         )
-    journal.leave_out(silent)
-    gone = [member for member in journal.plan.members if member.host in silent and not journal.plan.switches]
+    journal.leave_out(unavailable)
+    excluded = [member for member in journal.plan.members if member.host in unavailable and not journal.plan.switches]
     assert journal.connections is not None
     if url := live_guard.answering(
-        Context(journal=journal, connections=journal.connections, ask=lambda _: False), gone
+        Context(journal=journal, connections=journal.connections, ask=lambda _: False), excluded
     ):
         raise Refused(
-            f"{url} answers, and its host was to be left out: it could form a cluster of its own",
+            f"etcd on an excluded host still responds at {url} and could form a separate cluster",
             code="member-running",
             changed=hints.changed(journal),
-            hint=f"stop that etcd, or power its host off, then type the command again; {hints.hint(journal)}",
+            hint=f"stop that etcd or power off its host, then rerun this command; {hints.hint(journal)}",
         )
-    return silent
+    return unavailable
 
 
 def hosts_named(plan: Plan, names: Sequence[str]) -> tuple[str, ...]:
-    """Resolve the arguments of ``--without`` to hosts of a plan; raises UsageError for a name that is unknown or ambiguous."""
+    """Resolve the ``--without`` arguments to a plan's hosts. Raises UsageError for an unknown or ambiguous name."""
     known = of_plan(plan)
     return tuple(known.host(name, "--without") for name in names)
 
 
 @contextlib.contextmanager
 def opened(run: str, at: HostSelection, without: Sequence[str] = ()) -> Iterator[Journal]:
-    """The journal of a run, with the ways to its hosts; one that is not known here is fetched from the hosts. Those that do not
-    answer, and those to be done ``without``, are in its ``absent``."""
+    """Yield a run's journal, connected to the run's hosts. Raises UsageError if the run is unknown.
+
+    If this machine has no copy of the run, it is fetched from the hosts. Unreachable hosts and those in ``without`` are
+    listed in ``journal.absent``.
+    """
     if not journals.known_here(run) and (at := run_hosts.for_run(run, at)).given:
-        with hosts.opened(at) as world:
-            programs = world.programs.folder if world.programs else ""
-            takeover.fetch(run, world.inventory, world.connections, programs)
-            origin.remember(run, world.inventory)
+        with hosts.opened(at) as cluster_access:
+            bin_dir = cluster_access.programs.folder if cluster_access.programs else ""
+            takeover.fetch(run, cluster_access.inventory, cluster_access.connections, bin_dir)
+            origin.remember(run, cluster_access.inventory)
     plan = journals.load_plan(run)
-    gone = hosts_named(plan, without)
-    with hosts.of_plan(plan, at, gone) as connections:
-        yield journals.load(run, connections, hosts.absent(connections, gone))
+    excluded = hosts_named(plan, without)
+    with hosts.of_plan(plan, at, excluded) as connections:
+        yield journals.load(run, connections, hosts.absent(connections, excluded))
 
 
 @contextlib.contextmanager
 def by_state(journal: Journal) -> Iterator[None]:
-    """Let what goes wrong end as the run stands: "nothing changed" is not said of one that has changed something."""
+    """Convert errors raised in the block so that they correctly report whether the run has changed anything.
+
+    After the first change, an error whose exit code means "nothing changed" becomes StoppedMidway.
+    """
     try:
         yield
     except BaseException as err:
@@ -231,66 +268,71 @@ def by_state(journal: Journal) -> Iterator[None]:
 
 
 _UNCHANGED = (RequorumError.exit_code, Unreachable.exit_code)
-"""The codes that say that nothing was changed."""
+"""The exit codes that mean that nothing was changed."""
 
 
 def _midway(journal: Journal, err: OSError | RequorumError) -> StoppedMidway:
     hint = err.hint if isinstance(err, RequorumError) else ""
-    gone = err.hosts if isinstance(err, Unreachable) else ()
+    excluded = err.hosts if isinstance(err, Unreachable) else ()
     return StoppedMidway(
         execute.text_of(err),
         changed=hints.changed(journal),
-        hint="; ".join(one for one in (hint, hints.hint(journal, gone)) if one),
+        hint="; ".join(part for part in (hint, hints.hint(journal, excluded)) if part),
     )
 
 
 def _journal(plan: Plan, connections: Connections) -> Journal:
     if (state_folder() / "runs" / plan.run).exists():
-        raise UsageError(f"run {plan.run} has already started", hint=f"requorum resume {plan.run}")
+        raise UsageError(f"run {plan.run} has already started", hint=f"run `requorum resume {plan.run}` to continue")
     return journals.create(origin.without_commands(plan), connections)
 
 
 def _whole(recovery: Recovery | None) -> Recovery:
-    assert recovery is not None, "every plan ends with a proof"
+    assert recovery is not None, "every plan ends with a verification"
     return recovery
 
 
 def _gate_world(plan: Plan, connections: Connections, programs: Binaries | None, operator: Operator) -> None:
-    """A plan that was saved goes on only if the disks still say what it was made from; where they promise less the operator
-    is asked, and without one it is refused."""
+    """Survey the cluster again, and raise Refused if a saved plan no longer matches the disks.
+
+    If the plan's guarantees have become weaker, the operator may accept that at a prompt. An unattended run is refused.
+    """
     survey = resurvey.survey_again(plan, connections, programs)
     verdict = decide(survey)
     try:
-        now = resurvey.plan_now(plan, survey, verdict)
-        why = resurvey.another_to_the_letter(plan, now)
-        less = weaker(plan, now)
+        current_plan = resurvey.plan_now(plan, survey, verdict)
+        cause = resurvey.another_to_the_letter(plan, current_plan)
+        regressions = weaker(plan, current_plan)
     except RequorumError as err:
-        why, less = err.message, ()
-    if less or why:  # by another run, perhaps, which is at it just now
+        cause, regressions = err.message, ()
+    if regressions or cause:  # another run may be causing the difference right now
         for member in plan.members:
             lock.gate_free(connections[member.host], member, plan.run)
-    if less or not why:
+    if regressions or not cause:
         space.require_room(plan, survey)
         access.gate_recovery(plan, survey, connections)
-    if less:
-        text = f"the cluster has changed since this plan was made, and promises less: {'; '.join(less)}"
+    if regressions:
+        text = (
+            "the cluster has changed since this plan was created, and the plan's guarantees are now weaker: "
+            f"{'; '.join(regressions)}"
+        )
         if operator.yes:
             raise Refused(
-                text, code="plan-weaker", changed="nothing was changed", hint="make a new plan: requorum plan"
+                text, code="plan-weaker", changed="nothing was changed", hint="run `requorum plan` to create a new plan"
             )
         if not operator.ask(text, plan.cluster):
             raise Refused(
                 "not confirmed",
                 code="not-confirmed",
                 changed="nothing was changed",
-                hint="make a new plan: requorum plan",
+                hint="run `requorum plan` to create a new plan",
             )
-    elif why:
+    elif cause:
         raise Refused(
-            f"the cluster has changed since this plan was made: {why}",
+            f"the cluster has changed since this plan was created: {cause}",
             code="plan-outdated",
             changed="nothing was changed",
-            hint="make a new plan: requorum plan",
+            hint="run `requorum plan` to create a new plan",
         )
 
 
@@ -306,9 +348,18 @@ def carry_out(
     behind: Sequence[str] = (),
     deadline: float = math.inf,
 ) -> Recovery | None:
-    """Run the plan of a journal to its end, or up to the phase whose steps are of the kind ``until``: then it returns None.
-    ``behind`` are runs that are gone on with when this one has ended. At a ``deadline`` on the monotonic clock it
-    is interrupted."""
+    """Execute the remaining steps of a journal's plan. Return the report, or None if no recovery was completed.
+
+    - ``programs``: the etcd binaries on this machine, if any
+    - ``take_over``: take over an existing lock; set this only if its holder is known to be dead
+    - ``fresh``: whether the run is starting rather than resuming
+    - ``leaving``: hosts to exclude from now on, each with the reason
+    - ``until``: a step kind; stop after the phase that has steps of this kind
+    - ``behind``: runs that will continue immediately after this one
+    - ``deadline``: the ``time.monotonic()`` value at which to interrupt the run
+
+    Raises Refused or Locked if a safety check fails, and StoppedMidway if a step fails after a change.
+    """
     cluster = journal.plan.cluster
     assert journal.connections is not None
     with operator.watch() as watch:
@@ -335,18 +386,16 @@ def carry_out(
             behind=tuple(behind),
         )
         with by_state(journal), contextlib.closing(context.copies):
-            proof = execute.execute(context, watch, until=until)
-    return _report(journal, proof) if proof is not None else None
+            verification = execute.execute(context, watch, until=until)
+    return _report(journal, verification) if verification is not None else None
 
 
 def _report(journal: Journal, proof: Proof) -> Recovery:
-    plan = journal.plan  # what the last look at the disks decided
+    plan = journal.plan  # includes any changes from the re-survey after fencing
     saved = finish_snapshot.STEP.of(journal)
     joined = {member.name: rejoin.STEP.of(journal, member.name) for member in plan.members if member.rejoins}
-    failed = {name: joined_anew.failed for name, joined_anew in joined.items() if joined_anew and joined_anew.failed}
-    last = next(
-        (joined_anew.proof for joined_anew in reversed(joined.values()) if joined_anew and joined_anew.proof), None
-    )
+    failed = {name: result.failed for name, result in joined.items() if result and result.failed}
+    last = next((result.proof for result in reversed(joined.values()) if result and result.proof), None)
     if last:
         proof = with_warnings(replace(last, notes=proof.notes), merged(reasons_of(proof), reasons_of(last)))
     report = Recovery(
@@ -375,19 +424,22 @@ def _report(journal: Journal, proof: Proof) -> Recovery:
         warnings.append(Reason(code="alarm-active", text=proof.refuses_writes))
     warnings += [*service_warnings(journal), *pin_images.warnings(journal)]
     if saved and saved.failed:
-        text = f"this state was not saved as a snapshot: {saved.failed}"
+        text = f"a snapshot of the recovered cluster could not be saved: {saved.failed}"
         warnings.append(Reason(code="snapshot-not-saved", text=text))
-    for name, why in failed.items():
-        text = f"{name} was to join anew, and did not: {why}"
+    for name, cause in failed.items():
+        text = f"{name} failed to rejoin the cluster: {cause}"
         warnings.append(Reason(code="member-not-rejoined", subject=name, text=text))
     return with_warnings(report, warnings)
 
 
 def _given_up(journal: Journal) -> list[Reason]:
-    """What other disks hold, and the source that the operator named does not."""
+    """Return warnings about data that other disks have but the operator's chosen source lacks."""
     audit = stage.audit_of(journal)
     return [
-        Reason(code="source-differs", text=f"given up, and kept in the old data: {difference}")
+        Reason(
+            code="source-differs",
+            text=f"some data was not recovered and is kept in the set-aside data dir: {difference}",
+        )
         for difference in audit.differ
     ]
 
@@ -398,13 +450,15 @@ def not_ready(journal: Journal) -> list[str]:
 
 
 def service_warnings(journal: Journal) -> list[Reason]:
-    """The API servers that came back, but do not serve, and what another run keeps stopped."""
-    out: list[Reason] = []
+    """Return warnings about API servers that restarted but are not ready, and services that another run keeps stopped."""
+    warnings: list[Reason] = []
     for host in journal.plan.hosts:
-        if returned := start_services.STEP.of(journal, host.name):
-            out += [Reason(code="apiserver-not-ready", subject=host.name, text=text) for text in returned.not_ready]
-            out += [Reason(code="service-held", subject=host.name, text=text) for text in returned.held]
+        if started := start_services.STEP.of(journal, host.name):
+            warnings += [Reason(code="apiserver-not-ready", subject=host.name, text=text) for text in started.not_ready]
+            warnings += [Reason(code="service-held", subject=host.name, text=text) for text in started.held]
     for member in journal.plan.members:
         if member.rejoins and (joined := rejoin.STEP.of(journal, member.name)):
-            out += [Reason(code="apiserver-not-ready", subject=member.host, text=text) for text in joined.not_ready]
-    return out
+            warnings += [
+                Reason(code="apiserver-not-ready", subject=member.host, text=text) for text in joined.not_ready
+            ]
+    return warnings

@@ -1,4 +1,4 @@
-"""A new member in the place of a broken one, while quorum holds."""
+"""Replace a broken member while the cluster still has quorum."""
 
 from collections.abc import Sequence
 
@@ -18,60 +18,73 @@ from requorum.run.support import live_guard
 
 
 def plan_replacement(world: ClusterAccess, name: str, *, on: str = "", powered_off: Sequence[str] = ()) -> Planned:
-    """What would be done to replace a member; ``on`` is another host of the inventory that takes its place (empty: its own)."""
+    """Plan the replacement of the member ``name``, without changing anything. Raises Refused if it would be unsafe.
+
+    ``on`` is the inventory host for the new member, and defaults to the old member's host.
+    """
     return _plan(world, _survey(world, powered_off), name, on, powered_off)
 
 
-def _survey(world: ClusterAccess, powered_off: Sequence[str]) -> SurveyAndVerdict:
-    survey = surveys.survey_hosts(world, (), powered_off, in_full=False)
-    check.require_root(world, survey)
+def _survey(access: ClusterAccess, powered_off: Sequence[str]) -> SurveyAndVerdict:
+    survey = surveys.survey_hosts(access, (), powered_off, in_full=False)
+    check.require_root(access, survey)
     return surveys.judged(survey)
 
 
-def _plan(world: ClusterAccess, judged: SurveyAndVerdict, name: str, on: str, powered_off: Sequence[str]) -> Planned:
-    made = replace_plan(
-        judged.survey,
-        judged.verdict,
+def _plan(
+    access: ClusterAccess, assessment: SurveyAndVerdict, name: str, on: str, powered_off: Sequence[str]
+) -> Planned:
+    plan = replace_plan(
+        assessment.survey,
+        assessment.verdict,
         name,
         on=on,
         run=plans.new_run(),
-        tools=world.programs.folder if world.programs else "",
-        powered_off=plans.with_members(world, judged.survey, powered_off),
+        tools=access.programs.folder if access.programs else "",
+        powered_off=plans.with_members(access, assessment.survey, powered_off),
     )
-    answers = [member.status for member in judged.survey.members if member.status]
-    listed = [peer for answer in answers for peer in answer.members]
-    live_guard.refuse_answering(made, listed, [world.connections[member.host] for member in made.members])
-    return Planned(survey=judged.survey, verdict=judged.verdict, plan=runbook.written_out(made))
+    statuses = [member.status for member in assessment.survey.members if member.status]
+    peers = [peer for status in statuses for peer in status.members]
+    live_guard.refuse_answering(plan, peers, [access.connections[member.host] for member in plan.members])
+    return Planned(survey=assessment.survey, verdict=assessment.verdict, plan=runbook.written_out(plan))
 
 
 def replace(
     world: ClusterAccess, name: str, operator: Operator, *, on: str = "", powered_off: Sequence[str] = ()
 ) -> Recovery:
-    """Replace a member: a snapshot first, removed, set aside, added as a learner, promoted, compared."""
+    """Replace the member ``name`` with a new member on the inventory host ``on`` (default: the same host).
+
+    This saves a snapshot, removes the member, sets its data aside, adds and promotes a learner, and verifies the
+    cluster. Raises Refused if a safety check fails, Locked if another run holds a lock, and StoppedMidway if a step
+    fails after a change.
+    """
     operator.gate_presence()
-    judged = _survey(world, powered_off)
-    if not on and _finish_rollback(world, judged, name, operator, powered_off):
-        judged = _survey(world, powered_off)
-    planned = _plan(world, judged, name, on, powered_off)
+    assessment = _survey(world, powered_off)
+    if not on and _finish_rollback(world, assessment, name, operator, powered_off):
+        assessment = _survey(world, powered_off)
+    planned = _plan(world, assessment, name, on, powered_off)
     name = member_named(names.of_survey(planned.survey), name, on=on, powered_off=powered_off)
     if any(member.name == name and serves(member) for member in planned.survey.members):
-        text = f"{name} still serves. It is STOPPED before the last question, and may not start again on its disk."
+        text = (
+            f"{name} is still serving. It will be STOPPED before the final confirmation, and might not be able to "
+            "restart from its current data."
+        )
         operator.gate(text, planned.plan.cluster)
     return recover.begin(planned, world, operator)
 
 
 def _finish_rollback(
-    world: ClusterAccess, judged: SurveyAndVerdict, name: str, operator: Operator, powered_off: Sequence[str]
+    access: ClusterAccess, assessment: SurveyAndVerdict, name: str, operator: Operator, powered_off: Sequence[str]
 ) -> bool:
-    """Finish a rollback that skipped this member's host. Returns whether there was one."""
-    name = member_named(names.of_survey(judged.survey), name, powered_off=powered_off)
-    blockers = Blockers(world, judged)
-    for run in sorted({kept.run for _, kept in blockers.kept_runs()}):
+    """Finish any rollback that skipped this member's host, and return whether one was finished."""
+    name = member_named(names.of_survey(assessment.survey), name, powered_off=powered_off)
+    blockers = Blockers(access, assessment)
+    for run in sorted({stored.run for _, stored in blockers.kept_runs()}):
         if (member := blockers.awaited(run)) and member.name == name:
             text = (
-                f"The rollback of run {run} skipped {member.host}. It is finished there first: {name} is stopped and fenced, "
-                f"and its old data returns. Nothing is deleted."
+                f"The rollback of run {run} skipped {member.host} and will be completed on that host first. "
+                f"{name} will be stopped and fenced, and its old data restored. Nothing will be deleted."
             )
-            operator.gate(text, judged.verdict.cluster)
-            return rollback.finish_fenced(run, world.where, operator)
+            operator.gate(text, assessment.verdict.cluster)
+            return rollback.finish_fenced(run, access.where, operator)
     return False

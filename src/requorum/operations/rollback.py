@@ -1,4 +1,4 @@
-"""Put everything back as it was before a run, or show what that would do."""
+"""Restore the state from before a run, or preview that rollback."""
 
 import contextlib
 import shutil
@@ -40,35 +40,42 @@ def roll_back(
     take_over: bool = False,
     without: Sequence[str] = (),
 ) -> Rollback:
-    """Stop what the run started, set its data aside too, and put the old data and configuration back; on each host by itself, but
-    for those to be done ``without``. What cannot be done now is in the report, and is done when this is called again.
+    """Stop everything that a run started, set its data aside, and restore the old data and configuration.
 
-    ``discard_writes``: the maximum number of writes since the recovery that may go out of service when nobody is asked.
+    Each host is rolled back independently. The report lists any unfinished hosts; call this again to finish them.
+
+    - ``discard_writes``: the maximum number of writes since the recovery that an unattended rollback may set aside
+    - ``take_over``: take over an existing lock; set this only if its holder is known to be dead
+    - ``without``: hosts to skip
+
+    Raises Refused if the run was superseded, the write limit is exceeded, or the operator declines. Raises Locked if a
+    lock cannot be taken, and UsageError if the run was already rolled back or is a shutdown or startup.
     """
     with recover.opened(run, at, without) as journal, recover.by_state(journal):
         recover.gate_recovery(journal)
         context = _context(journal, at, take_over=take_over)
         current = data_extent.current(context)
         _gate(context, current)
-        first = writes.first_revision(context)
-        expected = _going_out_of_service(context, first, current)
+        first_revision = writes.first_revision(context)
+        expected = _going_out_of_service(context, first_revision, current)
         name = data_extent.current_name(context.plan, current)
         operator.gate(_question(run, name, expected), name, also=(context.plan.cluster,))
         if operator.yes:
             _gate_writes(journal, expected, discard_writes)
         if expected.writes:
             _record(journal, expected, here_only=True)
-        return _carry_out(context, operator, first)
+        return _carry_out(context, operator, first_revision)
 
 
 def finish_fenced(run: str, at: HostSelection, operator: Operator) -> bool:
-    """Finish a rollback that has begun, but leave etcd fenced where it is rolled back now. The caller asks the operator.
+    """Finish a partial rollback, leaving etcd fenced on the remaining hosts. The caller must obtain confirmation.
 
-    Returns False, and changes nothing, if a later run has superseded the rest.
+    Return False without changing anything if a later run has superseded this one. Raises UsageError if the run is not
+    being rolled back.
     """
     with recover.opened(run, at) as journal, recover.by_state(journal):
         if journal.state != journals.ROLLING_BACK:
-            raise UsageError(f"no rollback of run {run} is under way", hint=hints.hint(journal))
+            raise UsageError(f"run {run} is not being rolled back", hint=hints.hint(journal))
         context = replace(_context(journal, at, take_over=False), holder=f"{BY_HAND}{run}")
         try:
             _gate(context, data_extent.current(context))
@@ -80,11 +87,11 @@ def finish_fenced(run: str, at: HostSelection, operator: Operator) -> bool:
         return True
 
 
-def _carry_out(context: Context, operator: Operator, first: int) -> Rollback:
+def _carry_out(context: Context, operator: Operator, first_revision: int) -> Rollback:
     with operator.watch() as watch:
         context = replace(context, interrupted=watch.interrupted)
-        undone, left = rollback_run.roll_back(context, watch)
-    return _report(context, first, undone, left)
+        undone, skipped = rollback_run.roll_back(context, watch)
+    return _report(context, first_revision, undone, skipped)
 
 
 def dry_run(
@@ -95,9 +102,9 @@ def dry_run(
     take_over: bool = False,
     without: Sequence[str] = (),
 ) -> RollbackPreview:
-    """Return what :func:`roll_back` would do, or why it would refuse. Changes nothing and takes no lock.
+    """Preview :func:`roll_back`, including any refusal, without changing anything or taking a lock.
 
-    ``discard_writes`` is the limit of an unattended rollback, or None if the operator would be asked.
+    ``discard_writes`` is the write limit for an unattended rollback, or None to preview an interactive one.
     """
     with _borrowed(run), recover.opened(run, at, without) as journal:
         recover.gate_recovery(journal)
@@ -123,45 +130,45 @@ def dry_run(
 
 
 def writes_since(context: Context) -> int:
-    """Return how many writes the run's members have accepted, or -1 if none of them shows it."""
+    """Return the number of writes that the cluster has accepted since the recovery, or -1 if it is unknown."""
     return writes.in_service(context, writes.first_revision(context), data_extent.current(context)).writes
 
 
 @contextlib.contextmanager
 def _borrowed(run: str) -> Iterator[None]:
-    """Forget a plan that was only fetched from the hosts to be read, unless another command has begun to use it."""
-    folder = state_folder() / "runs" / run
-    fetched = journals.is_run_name(run) and not folder.exists()
+    """Delete the local copy of a run on exit if it was fetched inside the block and no other command has started using it."""
+    directory = state_folder() / "runs" / run
+    fetched = journals.is_run_name(run) and not directory.exists()
     try:
         yield
     finally:
         with contextlib.suppress(OSError):
-            if fetched and not (folder / "journal.jsonl").stat().st_size:
-                shutil.rmtree(folder)
+            if fetched and not (directory / "journal.jsonl").stat().st_size:
+                shutil.rmtree(directory)
 
 
-def _context(journal: Journal, at: HostSelection, *, take_over: bool) -> Context:
+def _context(journal: Journal, selection: HostSelection, *, take_over: bool) -> Context:
     assert journal.connections is not None
     return Context(
         journal=journal,
         connections=journal.connections,
-        programs=hosts.programs_of_plan(journal.plan, at),
+        programs=hosts.programs_of_plan(journal.plan, selection),
         ask=lambda _: True,
         take_over=take_over,
     )
 
 
 def _gate(context: Context, current: Sequence[Holding]) -> None:
-    """Raise whatever refuses the rollback, whoever confirms it."""
+    """Run the rollback safety checks that the operator's confirmation cannot override."""
     journal, run = context.journal, context.plan.run
     if journal.state == journals.ROLLED_BACK:
-        raise UsageError(f"run {run} was rolled back already", hint=hints.hint(journal))
-    found = superseded.by_run(context, run_order.later_runs(journal))
-    if found is None:
-        _gate_locks(context)  # a later run that has not finished explains other cluster ids, too
-        found = superseded.by_data(context, current)
-    if found is not None:
-        raise superseded.refusal(run, found)
+        raise UsageError(f"run {run} has already been rolled back", hint=hints.hint(journal))
+    supersession = superseded.by_run(context, run_order.later_runs(journal))
+    if supersession is None:
+        _gate_locks(context)  # first, because an unfinished later run would also explain a different cluster ID
+        supersession = superseded.by_data(context, current)
+    if supersession is not None:
+        raise superseded.refusal(run, supersession)
     _gate_lost_journal(context)
     if any(step.kind == "add learner" for step in context.begun()):
         member_api.require_root(context)
@@ -181,35 +188,42 @@ def _gate_locks(context: Context) -> None:
 
 
 def _gate_lost_journal(context: Context) -> None:
-    """A journal that says nothing, although the disks show that the run did something, is not believed."""
+    """Raise UsageError if the journal records no steps although the disks show that the run made changes."""
     journal, run = context.journal, context.plan.run
     if journal.begun:
         return
     for member in data_extent.reachable(context):
-        work = Path(work_of(member, run))
+        work_dir = Path(work_of(member, run))
         host = context.host(member)
         fenced = kinds.of(member.deployment).fenced_by(host, member.deployment) == run
         kept = [tree for name in ("old", "copy") for tree, _ in trees_of(member, run, name)]
         if fenced or any(host.call(files.there, Path(tree)) for tree in kept):
             raise UsageError(
-                f"the journal of run {run} is lost, here and on {member.name}: what it did cannot be told",
-                hint=f"the old data of {member.name} is in {work}; put it back by hand",
+                f"cannot determine what run {run} changed: its journal is missing from both this machine and "
+                f"{member.name}",
+                hint=f"restore {member.name}'s old data manually from {work_dir}",
             )
 
 
-def _going_out_of_service(context: Context, first: int, current: Sequence[Holding]) -> Count:
-    """A rollback that is being continued may have moved the data already, and then its own record counts."""
+def _going_out_of_service(context: Context, first_revision: int, current: Sequence[Holding]) -> Count:
+    """Count the writes that the rollback will take out of service.
+
+    A resumed rollback may already have moved the data, so the count in its journal serves as a minimum.
+    """
     journal = context.journal
     if journal.state != journals.ROLLING_BACK:
-        return writes.in_service(context, first, current)
+        return writes.in_service(context, first_revision, current)
     pending = rollback_run.open_members(journal)
-    counted = writes.in_service(context, first, [held for held in current if held.member in pending])
-    return counted if counted.writes > journal.discarded else Count(writes=journal.discarded)
+    count = writes.in_service(context, first_revision, [data for data in current if data.member in pending])
+    return count if count.writes > journal.discarded else Count(writes=journal.discarded)
 
 
 def _question(run: str, cluster: str, expected: Count) -> str:
-    text = f"Rolling back run {run} of {cluster}: what it started is stopped and set aside, the old data returns."
-    return f"{text}\nThis takes {expected} since the recovery out of service." if expected.writes else text
+    text = (
+        f"Rolling back run {run} on cluster {cluster} will stop everything that it started, set its data aside, "
+        "and restore the old data."
+    )
+    return f"{text}\nThis will revert {expected} made since the recovery." if expected.writes else text
 
 
 def _gate_writes(journal: Journal, expected: Count, allowed: int) -> None:
@@ -217,51 +231,52 @@ def _gate_writes(journal: Journal, expected: Count, allowed: int) -> None:
         return  # the operator agreed when the rollback began
     if expected.writes > allowed or (expected.writes == writes.UNKNOWN and not allowed):
         raise Refused(
-            f"a rollback would take {expected} since the recovery out of service",
+            f"a rollback would revert {expected} made since the recovery",
             code="writes-since-recovery",
             changed="nothing was changed",
-            hint=f"if that is meant: --discard-writes {max(expected.writes, 1)} (they stay in the set-aside data)",
+            hint=f"add `--discard-writes {max(expected.writes, 1)}` to roll back anyway (the writes are kept in "
+            "the set-aside data)",
         )
 
 
-def _record(journal: Journal, counted: Count, *, here_only: bool = False) -> None:
-    with contextlib.suppress(RequorumError):  # only for the record: no rollback depends on it
-        journal.write(journals.DISCARDING, here_only=here_only, writes=counted.writes)
+def _record(journal: Journal, count: Count, *, here_only: bool = False) -> None:
+    with contextlib.suppress(RequorumError):  # informational: the rollback does not depend on this record
+        journal.write(journals.DISCARDING, here_only=here_only, writes=count.writes)
 
 
-def _report(context: Context, first: int, undone: int, left: dict[str, str]) -> Rollback:
-    """Count again in the data that was set aside: clients may have written since the question."""
+def _report(context: Context, first_revision: int, undone: int, left: dict[str, str]) -> Rollback:
+    """Build the rollback report. Writes are recounted, because clients may have written more since the prompt."""
     journal = context.journal
     members = [member for member in data_extent.reachable(context) if member.host not in left]
     served = writes.may_have_served(context)
-    aside = data_extent.kept(context, data_extent.ROLLED_BACK, members) if served else []
-    counted = writes.set_aside(context, first, aside)
-    if left and journal.discarded > max(counted.writes, 0):  # the newest data is on a host that was skipped
-        counted = Count(writes=journal.discarded, exact=False)
-    if counted.writes or journal.discarded:
-        _record(journal, counted)
+    set_aside = data_extent.kept(context, data_extent.ROLLED_BACK, members) if served else []
+    count = writes.set_aside(context, first_revision, set_aside)
+    if left and journal.discarded > max(count.writes, 0):  # the newest data is on a host that was skipped
+        count = Count(writes=journal.discarded, exact=False)
+    if count.writes or journal.discarded:
+        _record(journal, count)
     running = parallel_map(partial(_is_running, context), members)
-    held = [member for member in members if left and _is_held(context, member)]
+    still_fenced = [member for member in members if left and _is_held(context, member)]
     return Rollback(
         run=context.plan.run,
         undone=undone,
-        set_aside_writes=max(counted.writes, 0),
-        writes_exact=counted.exact,
+        set_aside_writes=max(count.writes, 0),
+        writes_exact=count.exact,
         left=_parts_left(left),
         removed=_removed(context),
         set_aside=data_extent.locations(context, (data_extent.ROLLED_BACK,), members) if served else (),
-        bring_back=f"requorum rollback {context.plan.run} --undo" if counted.writes else "",
-        running=tuple(member.name for member, runs in zip(members, running, strict=True) if runs),
-        stopped=tuple(member.name for member, runs in zip(members, running, strict=True) if runs is False),
+        bring_back=f"requorum rollback {context.plan.run} --undo" if count.writes else "",
+        running=tuple(member.name for member, is_running in zip(members, running, strict=True) if is_running),
+        stopped=tuple(member.name for member, is_running in zip(members, running, strict=True) if is_running is False),
         fenced_by_hand=tuple(member.name for member in members if _has_manual_fence(context, member)),
         restart_clients=served and context.plan.auth_enabled,
-        held=tuple(member.name for member in held),
-        go_on=_recovery_without(journal, left) if 2 * len(held) > len(context.plan.members) else "",
+        held=tuple(member.name for member in still_fenced),
+        go_on=_recovery_without(journal, left) if 2 * len(still_fenced) > len(context.plan.members) else "",
     )
 
 
 def _has_manual_fence(context: Context, member: PlanMember) -> bool:
-    """Return whether a member has the fence that ``requorum fence`` had set before the run."""
+    """Return whether a member has the same manual fence that it had before the run."""
     before = member.deployment.fenced_by
     if not before.startswith(BY_HAND):
         return False
@@ -279,7 +294,7 @@ def _is_held(context: Context, member: PlanMember) -> bool:
 
 
 def _recovery_without(journal: Journal, left: dict[str, str]) -> str:
-    """Return the command that recovers the cluster without these hosts."""
+    """Return the command that recovers the cluster without the hosts that the rollback skipped."""
     words = ["requorum", "recover"]
     for member in journal.plan.members:
         if member.host in left:
@@ -302,12 +317,12 @@ def _is_running(context: Context, member: PlanMember) -> bool | None:
         return None
 
 
-def _parts_left(hosts_left: dict[str, str]) -> tuple[PartLeft, ...]:
-    return tuple(PartLeft(host=host, why=why) for host, why in hosts_left.items())
+def _parts_left(skipped: dict[str, str]) -> tuple[PartLeft, ...]:
+    return tuple(PartLeft(host=host, why=reason) for host, reason in skipped.items())
 
 
 def _removed(context: Context) -> str:
-    """The member that a run has begun to remove: etcd takes none back."""
+    """Return the member that the run started to remove, or an empty string. etcd cannot undo a member's removal."""
     plan = context.plan
     steps = [step.id for phase in plan.phases for step in phase.steps if step.kind == "remove member"]
     return plan.lost or plan.replaced.name if any(step in context.journal.begun for step in steps) else ""

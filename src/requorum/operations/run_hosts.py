@@ -1,4 +1,4 @@
-"""Find the hosts for commands that work on past runs, and therefore need no inventory."""
+"""Find the hosts of an existing run, so that commands that operate on it do not need an inventory."""
 
 import contextlib
 from collections.abc import Iterator, Sequence
@@ -19,12 +19,15 @@ from requorum.state import state_folder
 
 
 def has_inventory(at: HostSelection) -> bool:
-    """Return whether hosts were named, or the current directory has an inventory."""
+    """Return whether ``at`` specifies hosts or the current directory contains an inventory."""
     return at.given or any(Path(name).is_file() for name in find.DEFAULTS)
 
 
 def for_run(run: str, at: HostSelection) -> HostSelection:
-    """Return ``at``, with the current directory's inventory if this machine has never seen the run."""
+    """Return the host selection to use for a run.
+
+    If ``at`` specifies no hosts and this machine has no record of the run, use the inventory in the current directory.
+    """
     recorded = journals.is_run_name(run) and (state_folder() / "records" / run).is_dir()
     if at.given or journals.known_here(run) or recorded or not has_inventory(at):
         return at
@@ -32,20 +35,24 @@ def for_run(run: str, at: HostSelection) -> HostSelection:
 
 
 def context_of(journal: Journal, at: HostSelection) -> Context:
-    """Return a context for reading a run's members. Without etcd's binaries, their disks are read instead."""
+    """Return a context for inspecting a run's members. If no etcd binaries are found, their disks are read directly."""
     assert journal.connections is not None
-    programs = None
+    binaries = None
     with contextlib.suppress(RequorumError):
-        programs = hosts.programs_of_plan(journal.plan, at)
-    return Context(journal=journal, connections=journal.connections, programs=programs, ask=lambda _: False)
+        binaries = hosts.programs_of_plan(journal.plan, at)
+    return Context(journal=journal, connections=journal.connections, programs=binaries, ask=lambda _: False)
 
 
 @contextlib.contextmanager
 def world_of(plan: Plan, at: HostSelection, powered_off: Sequence[str] = ()) -> Iterator[ClusterAccess]:
-    """Open the inventory that was named, or the current directory's if it has the plan's hosts; else the plan's hosts."""
+    """Yield access to the cluster that a plan belongs to.
+
+    Use the inventory in ``at`` if given, then the one in the current directory if it matches the plan, and otherwise
+    the hosts stored in the plan.
+    """
     if at.given or (has_inventory(at) and _describes(at.inventory(), plan)):
-        with hosts.opened(at, powered_off) as world:
-            yield world
+        with hosts.opened(at, powered_off) as access:
+            yield access
         return
     with hosts.of_plan(plan, at, powered_off) as connections:
         yield ClusterAccess(
@@ -54,22 +61,27 @@ def world_of(plan: Plan, at: HostSelection, powered_off: Sequence[str] = ()) -> 
 
 
 def inventory_of(plan: Plan) -> Inventory:
-    """Return an inventory of a plan's hosts."""
+    """Build an inventory from the hosts stored in a plan."""
     members = {member.host: member for member in (*plan.members, *plan.only_read)}
-    every = tuple(
+    plan_hosts = tuple(
         Host(name=host.name, roles=host.roles, etcd=member.deployment.named, address=host.address, member=member.name)
         if (member := members.get(host.name))
         else Host(name=host.name, roles=host.roles, etcd=NamedUnit(), address=host.address, assumed=True)
         for host in plan.hosts
     )
-    return Inventory(path=Path("/"), cluster=plan.cluster.rpartition("-")[0], hosts=every, tools=None, snapshots=())
+    return Inventory(
+        path=Path("/"), cluster=plan.cluster.rpartition("-")[0], hosts=plan_hosts, tools=None, snapshots=()
+    )
 
 
 def _describes(inventory: Inventory, plan: Plan) -> bool:
-    """Plain processes all have this machine's address, so their configuration files must match too."""
-    named, planned = {host.name: host for host in inventory.hosts}, inventory_of(plan)
+    """Return whether an inventory describes the same cluster and members as a plan.
+
+    Members that run as plain processes all share this machine's address, so their configuration files must match too.
+    """
+    by_name, planned = {host.name: host for host in inventory.hosts}, inventory_of(plan)
     return inventory.cluster == planned.cluster and all(
-        (other := named.get(host.name))
+        (other := by_name.get(host.name))
         and other.address == host.address
         and (host.etcd.supervised or other.etcd == host.etcd)
         for host in planned.hosts

@@ -1,4 +1,4 @@
-"""List the runs that this machine and the cluster's hosts know."""
+"""List the runs recorded on this machine and on the cluster's hosts."""
 
 import contextlib
 from dataclasses import replace
@@ -18,43 +18,46 @@ __all__ = ["Cleaned", "clean_up", "known"]
 
 
 def known(at: HostSelection) -> Runs:
-    """Return the runs that were begun on this machine, oldest first, and those on the hosts if there is an inventory.
+    """Return the runs started on this machine, oldest first, plus those on the hosts if an inventory is available.
 
-    Somebody else may have continued a run that did not end here, so its hosts are asked in any case.
+    The hosts of an unfinished run are always queried, because another machine may have continued it.
     """
-    on_hosts, unasked = _on_hosts(at)
-    begun, faults = journals.all_runs()
-    rows, lost = records.closed()
-    rows += map(records.of, parallel_map(partial(_as_hosts_say, at), begun))
+    on_hosts, not_queried = _on_hosts(at)
+    local_runs, journal_errors = journals.all_runs()
+    rows, record_errors = records.closed()
+    rows += map(records.of, parallel_map(partial(_as_hosts_say, at), local_runs))
     return Runs(
         runs=tuple(sorted(rows, key=lambda row: row.began)),
-        unreadable=(*faults, *lost),
+        unreadable=(*journal_errors, *record_errors),
         on_hosts=on_hosts,
-        not_asked=unasked,
+        not_asked=not_queried,
     )
 
 
-def _on_hosts(at: HostSelection) -> tuple[tuple[RunOnHosts, ...], tuple[str, ...]]:
-    """Return the runs on the hosts, and why some were not asked. Only an inventory on the command line has to be valid."""
-    if not run_hosts.has_inventory(at):
+def _on_hosts(selection: HostSelection) -> tuple[tuple[RunOnHosts, ...], tuple[str, ...]]:
+    """Return the runs recorded on the hosts, and the reasons why any hosts could not be queried.
+
+    Errors are raised only if the hosts or the inventory were specified explicitly.
+    """
+    if not run_hosts.has_inventory(selection):
         return (), ()
     try:
-        with hosts.opened(at) as world:
-            absent = hosts.absent(world.connections)
-            answering = tuple(host for host in world.inventory.hosts if host.name not in absent)
-            found = takeover.known(replace(world.inventory, hosts=answering), world.connections)
+        with hosts.opened(selection) as access:
+            absent = hosts.absent(access.connections)
+            reachable = tuple(host for host in access.inventory.hosts if host.name not in absent)
+            host_runs = takeover.known(replace(access.inventory, hosts=reachable), access.connections)
     except RequorumError as err:
-        if at.hosts or (at.inventory_path and at.typed):
+        if selection.hosts or (selection.inventory_path and selection.typed):
             raise
         return (), (err.message,)
-    runs = tuple(RunOnHosts(run=run["run"], hosts=tuple(run["hosts"]), state=run["state"]) for run in found)
-    return runs, tuple(f"{host}: {why}" for host, why in absent.items())
+    runs = tuple(RunOnHosts(run=run["run"], hosts=tuple(run["hosts"]), state=run["state"]) for run in host_runs)
+    return runs, tuple(f"{host}: {reason}" for host, reason in absent.items())
 
 
-def _as_hosts_say(where: HostSelection, journal: Journal) -> Journal:
-    """A run that has not ended as far as this machine knows, with what its hosts say; as it is where they do not answer."""
+def _as_hosts_say(selection: HostSelection, journal: Journal) -> Journal:
+    """Update an unfinished run's journal from its hosts. Return it unchanged if the hosts are unreachable."""
     if not journal.begun or journal.state in (journals.FINISHED, journals.ROLLED_BACK):
         return journal
-    with contextlib.suppress(RequorumError, OSError), hosts.of_plan(journal.plan, where) as connections:
+    with contextlib.suppress(RequorumError, OSError), hosts.of_plan(journal.plan, selection) as connections:
         return journals.load(journal.plan.run, connections)
     return journal

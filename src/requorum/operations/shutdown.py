@@ -1,4 +1,4 @@
-"""The off switch: check, plan, stop everything in its order, certify the disks, and switch the machines off."""
+"""Shut a cluster down cleanly: stop its services in order, write a shutdown record, and optionally power off the hosts."""
 
 import contextlib
 import datetime
@@ -34,9 +34,9 @@ from requorum.survey import gather
 from requorum.verdict.cluster import shutdown_record
 
 REACH, CHECKS, LAST_RESORT, MACHINES = 0.15, 0.15, 0.25, 0.2
-"""The shares of a time limit: to reach the hosts, for the checks, kept for the last resort, and kept for the machines to go."""
+"""The fractions of the time limit for connecting, for the checks, for an emergency stop, and for powering off."""
 LATER = 0.25
-"""Of the time that is left, the share of the clusters that come after one. Their writers are stopped by then."""
+"""The fraction of the remaining time reserved for later clusters. They need less, since their clients are already stopped."""
 LEAST_REACH_SECONDS = 5.0
 
 
@@ -51,38 +51,49 @@ def plan_shutdown(
     take_over: bool = False,
     gate_name: Callable[[str], object] = str,
 ) -> list[tuple[ClusterAccess, Planned]]:
-    """What would be done, cluster by cluster; a plan without phases for one that is shut down already. Certificates must last
-    until the end of the day ``back_by``. ``within`` (seconds) forces it, and bounds what is waited for.
+    """Return a shutdown plan for each cluster in ``worlds``. A cluster that is already shut down gets an empty plan.
 
-    Raises Refused, Locked or Unreachable. Forced, only the first cluster does: no other keeps that from being stopped.
+    - ``wanted``: the shutdown options, such as ``drain``, ``poweroff`` and ``force``
+    - ``back_by``: the planned restart date; TLS certificates must be valid through the end of that day (UTC)
+    - ``powered_off``: hosts or members that are known to be powered off
+    - ``within``: the time limit in seconds; a finite limit implies ``force``
+    - ``take_over``: take over an existing lock; set this only if its holder is known to be dead
+    - ``gate_name``: called with each cluster's name, and may raise Refused to reject it
+
+    Raises Refused, Locked or Unreachable. In a forced shutdown, an error in any cluster but the first only skips that
+    cluster, unless another shutdown is in progress.
     """
     wanted = replace(wanted, force=wanted.force or math.isfinite(within))
-    passed_over: list[str] = []
+    skipped: list[str] = []
 
-    def one(world: ClusterAccess) -> tuple[ClusterAccess, Planned] | None:
-        first = world is worlds[0]
-        own = wanted if first else replace(wanted, drain=0.0, kubeconfig="")
+    def plan_cluster(access: ClusterAccess) -> tuple[ClusterAccess, Planned] | None:
+        first = access is worlds[0]
+        options = wanted if first else replace(wanted, drain=0.0, kubeconfig="")
         try:
-            with multi_cluster.turn_of(world, worlds):
-                planned = _plan(at, world, own, back_by, powered_off, within, take_over, alone=len(worlds) == 1)
+            with multi_cluster.turn_of(access, worlds):
+                planned = _plan(at, access, options, back_by, powered_off, within, take_over, alone=len(worlds) == 1)
                 gate_name(planned.plan.cluster)
         except RequorumError as err:
             if first or not wanted.force or _must_yield(err):
                 raise
-            passed_over.append(err.message)
+            skipped.append(err.message)
             return None
-        return world, planned
+        return access, planned
 
-    # With time to spare the operator may be asked for host keys, and that takes this thread.
-    every = [*filter(None, map(one, worlds) if math.isinf(within) else parallel_map(one, worlds))]
-    in_turn = procedure.in_turn([planned.plan for _, planned in every], passed_over)
-    return [(world, replace(planned, plan=plan)) for (world, planned), plan in zip(every, in_turn, strict=True)]
+    # Without a time limit, the operator may be prompted for host keys, which must happen on this thread.
+    cluster_plans = [
+        *filter(None, map(plan_cluster, worlds) if math.isinf(within) else parallel_map(plan_cluster, worlds))
+    ]
+    sequenced = procedure.in_turn([planned.plan for _, planned in cluster_plans], skipped)
+    return [
+        (access, replace(planned, plan=plan)) for (access, planned), plan in zip(cluster_plans, sequenced, strict=True)
+    ]
 
 
 def _plan(
-    at: HostSelection,
-    world: ClusterAccess,
-    wanted: Power,
+    selection: HostSelection,
+    access: ClusterAccess,
+    options: Power,
     back_by: datetime.date | None,
     powered_off: Sequence[str],
     within: float,
@@ -90,90 +101,98 @@ def _plan(
     *,
     alone: bool,
 ) -> Planned:
-    survey, silent = _surveyed(world, powered_off, within)
-    verdict, absent = surveys.judged(survey).verdict, (*powered_off, *silent)
-    workers = takeover.workers_of(world.inventory)
+    survey, unresponsive = _surveyed(access, powered_off, within)
+    verdict, absent = surveys.judged(survey).verdict, (*powered_off, *unresponsive)
+    workers = takeover.workers_of(access.inventory)
     worker_names = {worker.name for worker in workers}
-    off = plans.with_members(world, survey, [name for name in absent if name not in worker_names])
+    off = plans.with_members(access, survey, [name for name in absent if name not in worker_names])
     try:
-        before = previous_runs.look(survey, world.connections, take_over=take_over)
+        previous = previous_runs.look(survey, access.connections, take_over=take_over)
     except RequorumError as err:
         if math.isinf(within) or _must_yield(err):
             raise
-        before = previous_runs.Earlier()
-    others = checks.other_clusters(world, survey, max(CHECKS * within, LEAST_REACH_SECONDS)) if alone else {}
-    wanted = replace(
-        wanted,
+        previous = previous_runs.Earlier()
+    others = checks.other_clusters(access, survey, max(CHECKS * within, LEAST_REACH_SECONDS)) if alone else {}
+    options = replace(
+        options,
         cordoned=shutdown_record.cordoned(survey),
-        not_stopped=checks.answering_unseen(world, survey),
+        not_stopped=checks.answering_unseen(access, survey),
         shared=tuple(sorted({name for names in others.values() for name in names})),
         workers=tuple(host for host in workers if host.name not in powered_off),
     )
-    beside = procedure.running_beside(others, wanted)
-    run, tools = plans.new_run() + SHUTDOWN, world.programs.folder if world.programs else ""
-    origin.remember(run, world.inventory)  # rolling a shutdown back is a startup
-    if procedure.is_down(survey, wanted) and not before.interrupted:
-        down = with_warnings(
+    neighbor_warnings = procedure.running_beside(others, options)
+    run, bin_dir = plans.new_run() + SHUTDOWN, access.programs.folder if access.programs else ""
+    origin.remember(run, access.inventory)  # rolling back a shutdown runs a startup, which needs the hooks
+    if procedure.is_down(survey, options) and not previous.interrupted:
+        empty_plan = with_warnings(
             replace(
-                procedure.base_plan(survey, verdict, {}, run, tools, ()),
+                procedure.base_plan(survey, verdict, {}, run, bin_dir, ()),
                 kind="shutdown",
-                power=wanted,
+                power=options,
             ),
-            beside,
+            neighbor_warnings,
         )
-        return Planned(survey=survey, verdict=verdict, plan=down)
-    plans.gate_powered_off(world, survey, () if wanted.force else off)
-    against = [
-        Reason(code="host-not-stopped", subject=name, text=f"what runs on {name} is not stopped: {why}")
-        for name, why in silent.items()
+        return Planned(survey=survey, verdict=verdict, plan=empty_plan)
+    plans.gate_powered_off(access, survey, () if options.force else off)
+    objections = [
+        Reason(code="host-not-stopped", subject=name, text=f"the services on {name} cannot be stopped: {cause}")
+        for name, cause in unresponsive.items()
     ]
-    against += procedure.objections(survey, verdict, off)
-    against += checks.check_workers(at, wanted, back_by) if math.isinf(within) else ()
+    objections += procedure.objections(survey, verdict, off)
+    objections += checks.check_workers(selection, options, back_by) if math.isinf(within) else ()
     try:
-        more, pointed_out, kubernetes = call_with_timeout(
-            lambda: checks.check_cluster(world, survey, wanted, back_by), CHECKS * within
+        cluster_objections, warnings, kubernetes = call_with_timeout(
+            lambda: checks.check_cluster(access, survey, options, back_by), CHECKS * within
         )
     except (RequorumError, OSError) as err:
-        more = [Reason(code="checks-incomplete", text=f"not everything was checked: {err}")]
-        pointed_out, kubernetes = [], False
-    cordon = kubernetes and (bool(wanted.drain) or not wanted.suspend)
-    wanted = replace(wanted, cordon=cordon, drain=wanted.drain * cordon)
-    made = procedure.shutdown_plan(survey, verdict, wanted, [*against, *more], run=run, tools=tools, ran=before.ran)
-    made = add_warnings(made, *pointed_out, *beside)
-    return Planned(survey=survey, verdict=verdict, plan=runbook.written_out(made))
+        cluster_objections = [
+            Reason(code="checks-incomplete", text=f"the pre-shutdown checks could not be completed: {err}")
+        ]
+        warnings, kubernetes = [], False
+    cordon = kubernetes and (bool(options.drain) or not options.suspend)
+    options = replace(options, cordon=cordon, drain=options.drain * cordon)
+    plan = procedure.shutdown_plan(
+        survey, verdict, options, [*objections, *cluster_objections], run=run, tools=bin_dir, ran=previous.ran
+    )
+    plan = add_warnings(plan, *warnings, *neighbor_warnings)
+    return Planned(survey=survey, verdict=verdict, plan=runbook.written_out(plan))
 
 
-def _surveyed(world: ClusterAccess, off: Sequence[str], within: float) -> tuple[Survey, dict[str, str]]:
-    """The survey, and the hosts that a time limit does not wait for: one that does not answer, or whose disk hangs."""
+def _surveyed(access: ClusterAccess, off: Sequence[str], within: float) -> tuple[Survey, dict[str, str]]:
+    """Survey the cluster within the time limit. Also return the hosts that were skipped as unreachable or hung."""
     if math.isinf(within):
-        return surveys.survey_hosts(world, (), off, in_full=False), {}
-    every = [host for host in world.inventory.hosts if host.name not in off]
+        return surveys.survey_hosts(access, (), off, in_full=False), {}
+    targets = [host for host in access.inventory.hosts if host.name not in off]
     seconds = max(REACH * within, LEAST_REACH_SECONDS)
-    silent = machines.silent(every, lambda host: world.connections[host.name].call(net.clock), seconds)
+    unresponsive = machines.silent(targets, lambda host: access.connections[host.name].call(net.clock), seconds)
 
-    def look() -> tuple[Survey, dict[str, str]]:
-        without = dict(silent) if len(silent) < len(every) else {}
-        return surveys.survey_hosts(world, (), (*off, *without), in_full=False), without
+    def survey_responsive() -> tuple[Survey, dict[str, str]]:
+        without = dict(unresponsive) if len(unresponsive) < len(targets) else {}
+        return surveys.survey_hosts(access, (), (*off, *without), in_full=False), without
 
     with contextlib.suppress(TimeoutError):
-        return call_with_timeout(look, seconds)
-    silent |= machines.silent(
-        [host for host in every if host.name not in silent],
-        lambda host: gather.survey_member(host, world.connections[host.name], world.programs, in_full=False),
+        return call_with_timeout(survey_responsive, seconds)
+    unresponsive |= machines.silent(
+        [host for host in targets if host.name not in unresponsive],
+        lambda host: gather.survey_member(host, access.connections[host.name], access.programs, in_full=False),
         seconds,
     )
     try:
-        return call_with_timeout(look, max(within / 2, power.MUST_SECONDS))
+        return call_with_timeout(survey_responsive, max(within / 2, power.MUST_SECONDS))
     except TimeoutError as err:
         raise Unreachable(
-            "no host has told in time what it runs",
+            "timed out while detecting which services run on the hosts",
             changed="nothing was stopped",
-            hint="on each host: systemctl poweroff --ignore-inhibitors",
+            hint="run `systemctl poweroff --ignore-inhibitors` on each host",
         ) from err
 
 
 def _must_yield(err: Exception) -> bool:
-    """With the battery draining, only to another shutdown: every other run survives a stop better than a power cut."""
+    """Return whether an error means that another shutdown is in progress.
+
+    An emergency shutdown gives way to no other kind of run, because a clean stop harms a run less than a power cut
+    does.
+    """
     return isinstance(err, lock.ShuttingDown)
 
 
@@ -187,17 +206,20 @@ def shut_down(
     within: float = math.inf,
     take_over: bool = False,
 ) -> Iterator[Shutdown]:
-    """Carry out what :func:`plan_shutdown` plans, and yield how far each cluster came. Raises StoppedMidway where a step fails;
-    forced, it stops what it can instead, and the report says what is left."""
+    """Shut down each cluster that ``at`` selects, and yield its report.
+
+    See :func:`plan_shutdown` for the parameters and planning errors. Raises StoppedMidway if a step fails. A forced
+    shutdown instead stops as much as possible, and reports what may still be running.
+    """
     operator.gate_presence()
     deadline = time.monotonic() + within
-    stopped_by = deadline - MACHINES * within if wanted.poweroff and math.isfinite(within) else deadline
+    stop_deadline = deadline - MACHINES * within if wanted.poweroff and math.isfinite(within) else deadline
     if math.isfinite(within):  # the power is failing: a missing password file must not prevent the shutdown
         at = replace(at, etcd_auth=replace(at.etcd_auth, optional=True))
-    with hosts.opened_each(at, powered_off) as worlds:
-        every = plan_shutdown(
+    with hosts.opened_each(at, powered_off) as clusters:
+        cluster_plans = plan_shutdown(
             at,
-            worlds,
+            clusters,
             wanted,
             back_by=back_by,
             powered_off=powered_off,
@@ -205,44 +227,53 @@ def shut_down(
             take_over=take_over,
             gate_name=operator.gate_name,
         )
-        for _, planned in every:
+        for _, planned in cluster_plans:
             if planned.plan.phases or planned.plan.power.poweroff:
                 operator.show(planned)
                 operator.gate(procedure.announcement(planned.plan), planned.plan.cluster)
         reports: list[Shutdown] = []
-        for world, planned in every:
+        for access, planned in cluster_plans:
             now = time.monotonic()
-            by = stopped_by if world is every[-1][0] else now + (1 - LATER) * (stopped_by - now)
-            done = [f"{one.cluster} is shut down{' in part' * bool(one.left)}" for one in reports if not one.already]
-            with multi_cluster.turn_of(world, worlds, done):
-                report = _carried_out(planned, world, operator, by, take_over=take_over)
+            cluster_deadline = (
+                stop_deadline if access is cluster_plans[-1][0] else now + (1 - LATER) * (stop_deadline - now)
+            )
+            done = [
+                f"{earlier.cluster} is {'partially ' * bool(earlier.left)}shut down"
+                for earlier in reports
+                if not earlier.already
+            ]
+            with multi_cluster.turn_of(access, clusters, done):
+                report = _carried_out(planned, access, operator, cluster_deadline, take_over=take_over)
             if planned.plan.power.poweroff:
-                report = machines.power_off(planned.plan, world.connections, at, report, deadline)
-            unsafe = {part.host for one in reports for part in one.left}
+                report = machines.power_off(planned.plan, access.connections, at, report, deadline)
+            unsafe = {part.host for earlier in reports for part in earlier.left}
             reports.append(replace(report, safe=tuple(name for name in report.safe if name not in unsafe)))
             yield reports[-1]
 
 
 def _carried_out(
-    planned: Planned, world: ClusterAccess, operator: Operator, deadline: float, *, take_over: bool
+    planned: Planned, access: ClusterAccess, operator: Operator, deadline: float, *, take_over: bool
 ) -> Shutdown:
     if not planned.plan.phases:
         return _already(planned)
     if planned.plan.power.force:
-        return _hurried(planned, world, operator, deadline, take_over=take_over)
-    journal = recover.begun(planned, world.connections)
-    recover.carry_out(journal, world.programs, operator, fresh=True, take_over=take_over)
+        return _hurried(planned, access, operator, deadline, take_over=take_over)
+    journal = recover.begun(planned, access.connections)
+    recover.carry_out(journal, access.programs, operator, fresh=True, take_over=take_over)
     return _report(planned.plan, journal)
 
 
 def resume(
     run: str, at: HostSelection, operator: Operator, *, take_over: bool = False, without: Sequence[str] = ()
 ) -> Shutdown:
-    """Go on with a shutdown, without a time limit; what a boot has started since is stopped again."""
+    """Resume an interrupted shutdown without a time limit. Services restarted by a reboot are stopped again.
+
+    See :func:`requorum.operations.recover.resume` for the parameters. Raises UsageError if the run has already ended.
+    """
     with recover.opened(run, at, without) as journal, recover.by_state(journal):
         assert journal.connections is not None
         if journal.state:
-            raise UsageError(f"run {run} is {journal.state}", hint=hints.hint(journal))
+            raise UsageError(f"run {run} is already {journal.state}", hint=hints.hint(journal))
         operator.gate(procedure.announcement(journal.plan), journal.plan.cluster)
         leaving = recover.gate_absent(journal, without)
         recover.carry_out(
@@ -255,18 +286,18 @@ def resume(
 
 
 def _hurried(
-    planned: Planned, world: ClusterAccess, operator: Operator, deadline: float, *, take_over: bool
+    planned: Planned, access: ClusterAccess, operator: Operator, deadline: float, *, take_over: bool
 ) -> Shutdown:
-    """The plan while it goes well; else the last resort, in the time that was kept for it."""
+    """Execute a forced shutdown, falling back to an emergency stop if the plan fails or runs out of time."""
     plan, journal = planned.plan, None
     limit = deadline - min(LAST_RESORT * (deadline - time.monotonic()), power.MUST_SECONDS)
     with operator.watch() as watch:
         watched = replace(operator, watch=lambda: contextlib.nullcontext(watch))
         try:
-            journal = begun = recover.begun(planned, world.connections)
+            journal = new_journal = recover.begun(planned, access.connections)
             call_with_timeout(
                 lambda: recover.carry_out(
-                    begun, world.programs, watched, fresh=True, take_over=take_over, deadline=limit
+                    new_journal, access.programs, watched, fresh=True, take_over=take_over, deadline=limit
                 ),
                 limit - time.monotonic(),
             )
@@ -274,22 +305,25 @@ def _hurried(
             locked = isinstance(err, Locked) if math.isinf(deadline) else _must_yield(err)
             if locked or (watch.interrupted() and isinstance(err, RequorumError)):
                 raise
-            why = "the time ran out" if time.monotonic() >= limit else str(err)
+            cause = "the time limit was reached" if time.monotonic() >= limit else str(err)
         else:
             return _report(plan, journal)
-        watch.phase(0, 0, "stop everything at once, each host by itself")
-        left = emergency_stop.stop_everything(
-            plan, world.connections, min(max(deadline - time.monotonic(), LEAST_REACH_SECONDS), machines.OFF_SECONDS)
+        watch.phase(0, 0, "stop all services on every host immediately")
+        not_stopped = emergency_stop.stop_everything(
+            plan, access.connections, min(max(deadline - time.monotonic(), LEAST_REACH_SECONDS), machines.OFF_SECONDS)
         )
     report = _report(plan, journal)
     return add_warnings(
         replace(
             report,
-            safe=tuple(name for name in report.safe if name not in left),
-            left=(*report.left, *(PartLeft(host=name, why=reason) for name, reason in left.items())),
-            notes=(*report.notes, *["etcd is fenced where it was stopped: no boot starts it"] * plan.power.hold),
+            safe=tuple(name for name in report.safe if name not in not_stopped),
+            left=(*report.left, *(PartLeft(host=name, why=reason) for name, reason in not_stopped.items())),
+            notes=(
+                *report.notes,
+                *["the stopped etcd members are fenced and will not start at boot"] * plan.power.hold,
+            ),
         ),
-        Reason(code="shutdown-cut-short", text=f"the plan was cut short: {why}"),
+        Reason(code="shutdown-cut-short", text=f"the orderly shutdown was cut short: {cause}"),
     )
 
 
@@ -298,39 +332,41 @@ def _doubts(certificate: PowerOff) -> list[Reason]:
 
 
 def _already(planned: Planned) -> Shutdown:
-    certificate = shutdown_record.in_force(planned.survey.members)
-    assert certificate is not None
+    record = shutdown_record.in_force(planned.survey.members)
+    assert record is not None
     updated = replace(
         _report(planned.plan, None),
-        run=certificate.run,
-        certificate=certificate,
+        run=record.run,
+        certificate=record,
         already=True,
-        notes=tuple(f"{host.name} does not answer" for host in planned.survey.hosts if host.unreachable),
+        notes=tuple(f"{host.name} is unreachable" for host in planned.survey.hosts if host.unreachable),
     )
-    return with_warnings(updated, (*reasons_of(planned.plan), *_doubts(certificate)))
+    return with_warnings(updated, (*reasons_of(planned.plan), *_doubts(record)))
 
 
 def _report(plan: Plan, journal: Journal | None) -> Shutdown:
-    certificate = record_state.STEP.of(journal) if journal else None
-    said = power.outcomes(journal) if journal else []
+    record = record_state.STEP.of(journal) if journal else None
+    outcomes = power.outcomes(journal) if journal else []
     unsafe = {*plan.power.not_stopped, *plan.power.shared, *(journal.left_out if journal else ())}
     report = Shutdown(
         run=plan.run,
         cluster=plan.cluster,
-        certificate=certificate,
+        certificate=record,
         suspend=plan.power.suspend,
         safe=tuple(name for wave in procedure.waves(plan) for name in wave if name not in unsafe),
         left=tuple(
-            PartLeft(host=name, why="it was not stopped: its host was not reached, or not understood")
+            PartLeft(
+                host=name, why="not stopped, because the host was unreachable or its deployment was not recognized"
+            )
             for name in plan.power.not_stopped
         ),
-        notes=tuple(text for one in said for text in one.notes),
+        notes=tuple(text for outcome in outcomes for text in outcome.notes),
     )
     return with_warnings(
         report,
         (
             *reasons_of(plan),
-            *(reason for one in said for reason in reasons_of(one)),
-            *(_doubts(certificate) if certificate else ()),
+            *(reason for outcome in outcomes for reason in reasons_of(outcome)),
+            *(_doubts(record) if record else ()),
         ),
     )

@@ -1,5 +1,7 @@
-"""The on switch: wake the hosts, judge before anything starts, bring everything back in its order. It leads on
-from any state that a shutdown or a startup can be interrupted in, so it is also what takes a shutdown back."""
+"""Start a cluster: wake its hosts, check the disks and clocks, and start the services in order.
+
+A startup can continue from any interrupted shutdown or startup, so it also serves as the rollback of a shutdown.
+"""
 
 import contextlib
 import time
@@ -49,20 +51,30 @@ from requorum.shellwords import quote
 from requorum.verdict.cluster import shutdown_record
 
 BOOT_SECONDS = 600.0
-"""So long hosts that were woken are waited for, unless another time is named."""
+"""Default time to wait for hosts to boot after waking them."""
 COMING_SECONDS = 60.0
 UNCHANGED = "nothing was started or changed"
-KEPT_BACK = "Kubernetes is left as it is until the main cluster is back: its startup does the rest"
+KEPT_BACK = (
+    "Kubernetes was left unchanged because the main cluster is still down; starting the main cluster will also "
+    "start Kubernetes"
+)
 
 
 class NotStarted(Refused):
-    """the disks do not allow it"""
+    """Raised when the state of the disks makes a startup unsafe.
+
+    ``judged`` is the survey with its verdict. ``called`` is the ``--cluster`` value, which is empty for the main
+    cluster.
+    """
 
     default_code = "startup-unsafe"
 
     def __init__(self, why: str, judged: SurveyAndVerdict, called: str) -> None:
-        forced = "; if that was done on purpose: requorum startup --force passes over the certificate"
-        hint = "requorum survey --verify says what to type, and what would be lost; after that, requorum startup does the rest"
+        forced = "; if the disks were changed on purpose, run `requorum startup --force` to ignore the shutdown record"
+        hint = (
+            "run `requorum survey --verify` to see how to recover and what would be lost; after the recovery, "
+            "rerun `requorum startup`"
+        )
         hint += forced if shutdown_record.in_force(judged.survey.members) else ""
         super().__init__(why, changed=UNCHANGED, hint=shutdown_record.mixed_up(judged.survey) or hint)
         self.judged, self.called = judged, called
@@ -70,15 +82,18 @@ class NotStarted(Refused):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class _Found:
-    """What a startup has looked at, and decided. ``survey`` has the certificate, also where ``judged`` passes over it; ``named``
-    are the hosts that are off, with their members; ``clocks`` are warnings."""
+    """The results of the checks that precede a startup.
+
+    - ``survey``: the survey, including the shutdown record even if ``assessment`` ignores it
+    - ``powered_off``: the names of the powered-off hosts and their members
+    """
 
     survey: Survey
-    judged: SurveyAndVerdict
-    named: Sequence[str]
-    before: previous_runs.Earlier
+    assessment: SurveyAndVerdict
+    powered_off: Sequence[str]
+    previous: previous_runs.Earlier
     decision: procedure.Decision
-    clocks: Sequence[Reason]
+    clock_warnings: Sequence[Reason]
     notes: Sequence[str]
 
 
@@ -92,22 +107,24 @@ def start_up(
     take_over: bool = False,
     opened: Sequence[ClusterAccess] = (),
 ) -> Iterator[Startup]:
-    """Judge each cluster that is named, then bring them back, the main one last; yields what came of each.
+    """Check every cluster that ``at`` selects, then start each and yield its report. The main cluster starts last.
 
-    ``wake`` is a command that switches one host on (:func:`requorum.operations.machines.wake`); it is run for those that do
-    not answer. ``wanted.force`` passes over wrong clocks and the certificate, never over the verdict. ``opened`` is what
-    :func:`requorum.operations.hosts.opened_each` gave for ``at``, if the caller has opened the hosts already.
+    - ``wanted``: the startup options; ``force`` overrides wrong clocks and the shutdown record, but never the verdict
+    - ``wake``: a command that powers on an unreachable host (see :func:`requorum.operations.machines.wake`)
+    - ``powered_off``: hosts or members that are known to be powered off
+    - ``take_over``: take over an existing lock; set this only if its holder is known to be dead
+    - ``opened``: the result of ``hosts.open_clusters(at)``, if the caller has already opened the clusters
 
-    Raises Refused, Locked or Unreachable before anything is started, StoppedMidway after.
+    Raises Refused, Locked or Unreachable before anything is started, and StoppedMidway for a later failure.
     """
     started = _start_each(at, operator, wanted, wake, powered_off, opened, take_over=take_over)
     yield from after_recovery.finish_all(started, at, operator, opened)
 
 
 def _start_each(
-    at: HostSelection,
+    selection: HostSelection,
     operator: Operator,
-    wanted: Power,
+    options: Power,
     wake: str,
     powered_off: Sequence[str],
     opened: Sequence[ClusterAccess],
@@ -116,22 +133,22 @@ def _start_each(
 ) -> Iterator[Startup]:
     operator.gate_presence()
     if wake:
-        inventory = hosts.each_cluster(at)[0].inventory()
+        inventory = hosts.each_cluster(selection)[0].inventory()
         skipped = set(powered_off)
-        every = [host for host in (*inventory.hosts, *inventory.workers) if not {host.name, host.member} & skipped]
-        machines.wake_unreachable(wake, every, at)
-        at = replace(at, wait=at.wait or BOOT_SECONDS)
-    with contextlib.nullcontext([*opened]) if opened else hosts.opened_each(at, powered_off) as worlds:
-        workers = {host.name for host in worlds[0].inventory.workers}
+        targets = [host for host in (*inventory.hosts, *inventory.workers) if not {host.name, host.member} & skipped]
+        machines.wake_unreachable(wake, targets, selection)
+        selection = replace(selection, wait=selection.wait or BOOT_SECONDS)
+    with contextlib.nullcontext([*opened]) if opened else hosts.opened_each(selection, powered_off) as clusters:
+        workers = {host.name for host in clusters[0].inventory.workers}
         off = [name for name in powered_off if name not in workers]
-        judged, done = list[_Found](), list[str]()
-        for world in worlds:
-            with multi_cluster.turn_of(world, worlds):
-                judged.append(found := _judge(world, wanted, off, at.tell, take_over=take_over))
-                operator.gate_name(found.judged.verdict.cluster)
-        for world, found in reversed([*zip(worlds, judged, strict=True)]):
-            with multi_cluster.turn_of(world, worlds, done):
-                report = _start(world, found, operator, wanted, off, at.tell, take_over=take_over)
+        prechecks, done = list[_Found](), list[str]()
+        for cluster_access in clusters:
+            with multi_cluster.turn_of(cluster_access, clusters):
+                prechecks.append(precheck := _judge(cluster_access, options, off, selection.tell, take_over=take_over))
+                operator.gate_name(precheck.assessment.verdict.cluster)
+        for cluster_access, precheck in reversed([*zip(clusters, prechecks, strict=True)]):
+            with multi_cluster.turn_of(cluster_access, clusters, done):
+                report = _start(cluster_access, precheck, operator, options, off, selection.tell, take_over=take_over)
             done.append(f"{report.cluster} is up")
             yield report
 
@@ -139,23 +156,27 @@ def _start_each(
 def switch_on_after(
     run: str, at: HostSelection, operator: Operator, *, take_over: bool = False, without: Sequence[str] = ()
 ) -> Startup:
-    """Take a shutdown back, or go on with a startup: a new startup on the hosts of that run that answer."""
+    """Roll back a shutdown or resume a startup, by running a new startup on the run's reachable hosts.
+
+    See :func:`requorum.operations.recover.resume` for the parameters. Raises UsageError if the run was already rolled
+    back or is a finished startup, and Refused if the cluster has been shut down again since.
+    """
     operator.gate_presence()
     with recover.opened(run, at, without) as journal:
         assert journal.connections is not None
         plan = journal.plan
         if journal.state == journals.ROLLED_BACK or (journal.state and plan.kind == "startup"):
-            raise UsageError(f"run {run} is {journal.state}", hint=hints.hint(journal))
+            raise UsageError(f"run {run} is already {journal.state}", hint=hints.hint(journal))
         inventory = after_recovery.inherit(run_hosts.inventory_of(plan), plan, at)
-        world = ClusterAccess(
+        cluster_access = ClusterAccess(
             inventory=inventory, connections=journal.connections, programs=hosts.programs_of_plan(plan, at)
         )
-        wanted = plan.power if plan.kind == "startup" else Power(kubeconfig=plan.power.kubeconfig)
+        options = plan.power if plan.kind == "startup" else Power(kubeconfig=plan.power.kubeconfig)
         off = (*journal.absent, *plan.powered_off)
         if plan.kind == "shutdown":
-            _gate_later(plan, surveys.survey_hosts(world, (), off, in_full=False))
-        found = _judge(world, wanted, off, at.tell, take_over=take_over)
-        report = _start(world, found, operator, wanted, off, at.tell, take_over=take_over)
+            _gate_later(plan, surveys.survey_hosts(cluster_access, (), off, in_full=False))
+        precheck = _judge(cluster_access, options, off, at.tell, take_over=take_over)
+        report = _start(cluster_access, precheck, operator, options, off, at.tell, take_over=take_over)
         if plan.kind == "startup":
             journal.write(journals.FINISHED, successor=report.run)
         elif not journal.absent:
@@ -167,138 +188,172 @@ def _gate_later(plan: Plan, survey: Survey) -> None:
     last = shutdown_record.in_force(survey.members)
     if last and last.run != plan.run and last.serial >= plan.power.serial:
         raise Refused(
-            f"{last.by} has shut the cluster down since, in run {last.run}",
+            f"the cluster has since been shut down again by {last.by} (run {last.run})",
             code="shut-down-since",
             changed=UNCHANGED,
-            hint="if that is to end too: requorum startup",
+            hint="run `requorum startup` to start the cluster anyway",
         )
 
 
 def _judge(
-    world: ClusterAccess, wanted: Power, off: Sequence[str], tell: Callable[[str], object], *, take_over: bool
+    cluster_access: ClusterAccess,
+    options: Power,
+    off: Sequence[str],
+    notify: Callable[[str], object],
+    *,
+    take_over: bool,
 ) -> _Found:
-    """Changes nothing; raises Refused, Locked or Unreachable where nothing may be started."""
-    names = _answering(world, off)
+    """Decide how to start a cluster, without changing it. Raises Refused, Locked or Unreachable if it must not start."""
+    names = _answering(cluster_access, off)
     with ThreadPoolExecutor(max_workers=1) as pool:
-        asking = pool.submit(parallel_map, lambda name: machine.time_service(world.connections[name]), names)
-        survey = shutdown_record.vouched(_surveyed(world, off, tell))
+        asking = pool.submit(parallel_map, lambda name: machine.time_service(cluster_access.connections[name]), names)
+        survey = shutdown_record.vouched(_surveyed(cluster_access, off, notify))
     services = dict(zip(names, asking.result(), strict=True))
-    named = plans.with_members(world, survey, off)
-    before = previous_runs.look(survey, world.connections, take_over=take_over)
-    judged = surveys.judged(shutdown_record.ignored(survey) if wanted.force else survey)
-    clocks, notes = _clocks(survey, services, force=wanted.force)
-    decision = procedure.decide(judged.survey, judged.verdict, interrupted=before.interrupted, forced=wanted.force)
+    powered_off = plans.with_members(cluster_access, survey, off)
+    previous = previous_runs.look(survey, cluster_access.connections, take_over=take_over)
+    assessment = surveys.judged(shutdown_record.ignored(survey) if options.force else survey)
+    clocks, notes = _clocks(survey, services, force=options.force)
+    decision = procedure.decide(
+        assessment.survey, assessment.verdict, interrupted=previous.interrupted, forced=options.force
+    )
     if decision.way == "refuse":
-        raise NotStarted(decision.why, judged, world.inventory.called)
+        raise NotStarted(decision.why, assessment, cluster_access.inventory.called)
     if decision.way == "start":
-        _gate_obstacles(world, survey, decision.start)
+        _gate_obstacles(cluster_access, survey, decision.start)
     return _Found(
-        survey=survey, judged=judged, named=named, before=before, decision=decision, clocks=clocks, notes=notes
+        survey=survey,
+        assessment=assessment,
+        powered_off=powered_off,
+        previous=previous,
+        decision=decision,
+        clock_warnings=clocks,
+        notes=notes,
     )
 
 
 def _start(
-    world: ClusterAccess,
+    cluster_access: ClusterAccess,
     found: _Found,
     operator: Operator,
-    wanted: Power,
+    options: Power,
     off: Sequence[str],
-    tell: Callable[[str], object],
+    notify: Callable[[str], object],
     *,
     take_over: bool,
     looks: int = 3,
 ) -> Startup:
-    survey, judged, decision = found.survey, found.judged, found.decision
-    if problem := access.check_on_disk(survey, world.connections):
-        tell(f"warning: {problem.text}")  # no refusal: an outdated password must not keep the cluster down after a boot
+    survey, assessment, decision = found.survey, found.assessment, found.decision
+    if problem := access.check_on_disk(survey, cluster_access.connections):
+        notify(f"warning: {problem.text}")  # only warn: an outdated password must not keep the cluster down
     if decision.way == "recover":
-        tell(decision.why)
+        notify(decision.why)
         try:
             recovery = recover.begin(
-                plans.from_verdict(world, judged, powered_off=off), world, operator, take_over=take_over
+                plans.from_verdict(cluster_access, assessment, powered_off=off),
+                cluster_access,
+                operator,
+                take_over=take_over,
             )
         except live_guard.Lives:
             if looks == 1:
                 raise
-            tell("etcd has come up by itself meanwhile")
-            found = _judge(world, wanted, off, tell, take_over=take_over)
-            return _start(world, found, operator, wanted, off, tell, take_over=take_over, looks=looks - 1)
-        rest = _after(recovery, world, operator, wanted, off)
-        said = [reason for reason in reasons_of(recovery) if reason.code != "nodes-cordoned"]
+            notify("etcd has started on its own in the meantime")
+            found = _judge(cluster_access, options, off, notify, take_over=take_over)
+            return _start(cluster_access, found, operator, options, off, notify, take_over=take_over, looks=looks - 1)
+        report = _after(recovery, cluster_access, operator, options, off)
+        recovery_warnings = [reason for reason in reasons_of(recovery) if reason.code != "nodes-cordoned"]
         updated = replace(
-            rest,
+            report,
             found=decision.why,
             recovery=recovery,
         )
-        return with_warnings(updated, merged(said, reasons_of(rest)))
-    run, tools = plans.new_run() + STARTUP, world.programs.folder if world.programs else ""
-    stopped = neighbours(world.inventory).keys() - shutdown_checks.other_clusters(world, survey, COMING_SECONDS).keys()
-    main = world.inventory.main
-    wanted = replace(
-        wanted, cordoned=shutdown_record.cordoned(survey), etcd_only=main is not None and main.cluster in stopped
+        return with_warnings(updated, merged(recovery_warnings, reasons_of(report)))
+    run, bin_dir = plans.new_run() + STARTUP, cluster_access.programs.folder if cluster_access.programs else ""
+    stopped = (
+        neighbours(cluster_access.inventory).keys()
+        - shutdown_checks.other_clusters(cluster_access, survey, COMING_SECONDS).keys()
+    )
+    main = cluster_access.inventory.main
+    options = replace(
+        options, cordoned=shutdown_record.cordoned(survey), etcd_only=main is not None and main.cluster in stopped
     )
     plan = procedure.startup_plan(
-        judged.survey, judged.verdict, decision, wanted, run=run, tools=tools, ran=found.before.ran
+        assessment.survey, assessment.verdict, decision, options, run=run, tools=bin_dir, ran=found.previous.ran
     )
-    warnings = [*reasons_of(plan), *found.clocks, *shutdown.expiring(check.certificates_of(world, survey), time.time())]
+    warnings = [
+        *reasons_of(plan),
+        *found.clock_warnings,
+        *shutdown.expiring(check.certificates_of(cluster_access, survey), time.time()),
+    ]
     warnings += [
         Reason(
-            code="host-left-out", subject=name, text=f"{name} was left out: type requorum startup again when it is back"
+            code="host-left-out",
+            subject=name,
+            text=f"{name} was skipped; rerun `requorum startup` when the host is back",
         )
-        for name in found.named
-        if name in world.connections.names()
+        for name in found.powered_off
+        if name in cluster_access.connections.names()
     ]
     warnings += [
         Reason(
             code="cluster-not-started",
             subject=name,
-            text=f"the cluster {name} is on these hosts too, and does not run: requorum startup --cluster {quote(name)}",
+            text=f"cluster {name} shares these hosts and is not running; run "
+            f"`requorum startup --cluster {quote(name)}` to start it",
         )
         for name in sorted(() if main else stopped)
     ]
     plan = with_warnings(
         replace(
             plan,
-            powered_off=tuple(name for name in found.named if name in judged.verdict.unsurveyed),
+            powered_off=tuple(name for name in found.powered_off if name in assessment.verdict.unsurveyed),
         ),
         warnings,
     )
-    plan = origin.with_hooks(plan, world.inventory)
-    planned = Planned(survey=judged.survey, verdict=judged.verdict, plan=runbook.written_out(plan))
+    plan = origin.with_hooks(plan, cluster_access.inventory)
+    planned = Planned(survey=assessment.survey, verdict=assessment.verdict, plan=runbook.written_out(plan))
     operator.show(planned)
-    operator.gate(f"This starts {plan.cluster}.", plan.cluster)
-    journal = recover.begun(planned, world.connections)
-    recover.carry_out(journal, world.programs, operator, fresh=True, take_over=take_over)
-    return _report(journal, (*found.notes, *[KEPT_BACK] * wanted.etcd_only))
+    operator.gate(f"This will start cluster {plan.cluster}.", plan.cluster)
+    journal = recover.begun(planned, cluster_access.connections)
+    recover.carry_out(journal, cluster_access.programs, operator, fresh=True, take_over=take_over)
+    return _report(journal, (*found.notes, *[KEPT_BACK] * options.etcd_only))
 
 
-def _after(recovery: Recovery, world: ClusterAccess, operator: Operator, wanted: Power, off: Sequence[str]) -> Startup:
-    """What only a startup does, once a start as is has run with all the precautions of a recovery."""
-    agreed = replace(operator, yes=True, confirm=recovery.cluster, show=lambda _: None)
+def _after(
+    recovery: Recovery, cluster_access: ClusterAccess, operator: Operator, options: Power, off: Sequence[str]
+) -> Startup:
+    """Run the remaining startup steps, such as uncordoning nodes, after a recovery has started etcd."""
+    confirmed = replace(operator, yes=True, confirm=recovery.cluster, show=lambda _: None)
     try:
         return _start(
-            world, _judge(world, wanted, off, str, take_over=False), agreed, wanted, off, str, take_over=False
+            cluster_access,
+            _judge(cluster_access, options, off, str, take_over=False),
+            confirmed,
+            options,
+            off,
+            str,
+            take_over=False,
         )
     except RequorumError as err:
         raise StoppedMidway(
             err.message,
-            changed=f"run {recovery.run} has started etcd and what stands on it; nodes may still be cordoned",
-            hint="requorum startup does the rest",
+            changed=f"run {recovery.run} started etcd and the services that depend on it; nodes may still be cordoned",
+            hint="run `requorum startup` to finish",
         ) from err
 
 
-def _answering(world: ClusterAccess, off: Sequence[str]) -> list[str]:
-    """Return the hosts that answer. Raise Unreachable before any disk is read if one is silent that cannot be among ``off``."""
+def _answering(cluster_access: ClusterAccess, off: Sequence[str]) -> list[str]:
+    """Return the reachable hosts. Raises Unreachable if a host is down and was clearly not declared powered off."""
 
     def error_of(name: str) -> Unreachable | None:
         try:
-            world.connections[name].call(net.clock)
+            cluster_access.connections[name].call(net.clock)
         except (RequorumError, OSError) as err:
             return err if isinstance(err, Unreachable) else None  # the survey reports any other error
         return None
 
-    every = [host.name for host in world.inventory.hosts]
-    names = [name for name in every if name not in off]
+    all_hosts = [host.name for host in cluster_access.inventory.hosts]
+    names = [name for name in all_hosts if name not in off]
     errors = {
         name: error for name, error in zip(names, parallel_map(error_of, names), strict=True) if error is not None
     }
@@ -306,7 +361,7 @@ def _answering(world: ClusterAccess, off: Sequence[str]) -> list[str]:
     if errors and len(errors) == len(names):
         hint = errors[names[0]].hint
         raise Unreachable(f"no host can be reached: {'; '.join(reasons.values())}", changed=UNCHANGED, hint=hint)
-    if errors and set(off) <= set(every):  # only the survey can tell which host a member's name or ID means
+    if errors and set(off) <= set(all_hosts):  # mapping a member's name or ID to its host requires the survey
         raise _unreachable(reasons, off)
     return [name for name in names if name not in errors]
 
@@ -314,91 +369,102 @@ def _answering(world: ClusterAccess, off: Sequence[str]) -> list[str]:
 def _unreachable(reasons: Mapping[str, str], off: Sequence[str]) -> Unreachable:
     flags = "".join(f" --powered-off {quote(name)}" for name in (*off, *reasons))
     return Unreachable(
-        "; ".join(reasons.values()) or "no member's host answers",
+        "; ".join(reasons.values()) or "no etcd host is reachable",
         changed=UNCHANGED,
-        hint="--wait 10m waits for hosts that are booting, --wake COMMAND switches them on"
-        + (f"; to start the others: requorum startup{flags}" if reasons else ""),
+        hint="use `--wait 10m` to wait for hosts that are booting, or `--wake COMMAND` to power them on"
+        + (f"; run `requorum startup{flags}` to start only the reachable hosts" if reasons else ""),
     )
 
 
-def _surveyed(world: ClusterAccess, off: Sequence[str], tell: Callable[[str], object]) -> Survey:
-    """Every disk in full; members that are starting by themselves are given some time first."""
+def _surveyed(cluster_access: ClusterAccess, off: Sequence[str], notify: Callable[[str], object]) -> Survey:
+    """Survey every disk in full, first allowing time for any members that are starting on their own."""
     deadline = time.monotonic() + COMING_SECONDS
-    survey = surveys.survey_hosts(world, (), off, in_full=True)
-    silent = {host.name: host.unreachable for host in survey.hosts if host.unreachable}
-    if silent or not survey.members:
-        raise _unreachable(silent, off)
+    survey = surveys.survey_hosts(cluster_access, (), off, in_full=True)
+    unreachable = {host.name: host.unreachable for host in survey.hosts if host.unreachable}
+    if unreachable or not survey.members:
+        raise _unreachable(unreachable, off)
     if procedure.coming_up(survey):
-        tell("etcd is starting by itself: waiting for it")
+        notify("waiting for etcd, which is already starting")
     while procedure.coming_up(survey) and time.monotonic() < deadline:
         time.sleep(1)
-        survey = surveys.survey_hosts(world, (), off, in_full=True)
+        survey = surveys.survey_hosts(cluster_access, (), off, in_full=True)
     return survey
 
 
 def _clocks(
     survey: Survey, services: Mapping[str, machine.TimeService], *, force: bool
 ) -> tuple[list[Reason], list[str]]:
-    """Warnings and notes; raises Refused for a wrong clock while nothing runs by it yet."""
+    """Return warnings about wrong clocks and notes about unsynchronized ones.
+
+    Raises Refused for a wrong clock, unless ``force`` is set or etcd is already serving.
+    """
     wrong = [
-        Reason(code="clock-wrong", subject=name, text=f"{name}: {why} ({services[name].says or services[name].fault})")
-        for name, why in procedure.wrong_clocks(survey).items()
+        Reason(
+            code="clock-wrong", subject=name, text=f"{name}: {problem} ({services[name].says or services[name].fault})"
+        )
+        for name, problem in procedure.wrong_clocks(survey).items()
     ]
     if wrong and not force and not gates.living(survey):
         raise Refused(
-            f"certificates, tokens and leases would go by a wrong time: {'; '.join(texts(wrong))}",
+            f"a wrong clock would affect the expiry of certificates, tokens and leases: {'; '.join(texts(wrong))}",
             code="clock-wrong",
             changed=UNCHANGED,
-            hint="set it (chronyc makestep, or date -s), then type the command again; if it is right after all: --force",
+            hint="set the clock with `chronyc makestep` or `date -s`, then rerun this command; if the clock is "
+            "correct, add `--force`",
         )
-    adrift = [name for name, service in services.items() if service.says and not service.synchronised]
-    return wrong, [f"no time service has synchronised the clock of {', '.join(adrift)} yet"] if adrift else []
+    unsynchronized = [name for name, service in services.items() if service.says and not service.synchronised]
+    return wrong, [
+        f"the clock on {', '.join(unsynchronized)} has not been synchronized by a time service yet"
+    ] if unsynchronized else []
 
 
-def _gate_obstacles(world: ClusterAccess, survey: Survey, names: Sequence[str]) -> None:
-    if found := [*procedure.obstacles(survey, names), *_lost_addresses(world, survey, names)]:
+def _gate_obstacles(cluster_access: ClusterAccess, survey: Survey, names: Sequence[str]) -> None:
+    if obstacles := [*procedure.obstacles(survey, names), *_lost_addresses(cluster_access, survey, names)]:
         raise Refused(
-            "; ".join(found),
+            "; ".join(obstacles),
             code="start-blocked",
             changed=UNCHANGED,
-            hint="put that right, then type the command again",
+            hint="fix the problem, then rerun this command",
         )
 
 
-def _lost_addresses(world: ClusterAccess, survey: Survey, names: Sequence[str]) -> Iterator[str]:
+def _lost_addresses(cluster_access: ClusterAccess, survey: Survey, names: Sequence[str]) -> Iterator[str]:
     for member in survey.members:
-        by = member.deployment
-        if member.name not in names or isinstance(by, Unknown) or member.known_config is None:
+        deployment = member.deployment
+        if member.name not in names or isinstance(deployment, Unknown) or member.known_config is None:
             continue
-        on_host = not by.image or "kubelet.service" in by.units
+        on_host = not deployment.image or "kubelet.service" in deployment.units
         for address in (
-            name_resolution.not_its_own(world.connections[member.host], member.known_config) if on_host else ()
+            name_resolution.not_its_own(cluster_access.connections[member.host], member.known_config) if on_host else ()
         ):
             yield (
-                f"{member.host} no longer has the address {address}, at which {member.name} listens (give it back; or change "
-                f"etcd's configuration, and type requorum recover)"
+                f"{member.host} no longer has the address {address}, which {member.name} listens on (restore "
+                "the address, or update etcd's configuration and run `requorum recover`)"
             )
 
 
 def _report(journal: Journal, notes: Sequence[str]) -> Startup:
-    plan, said = journal.plan, power.outcomes(journal)
-    back, nodes = verify_startup.STEP.of(journal) or verify_startup.Back(), uncordon.STEP.of(journal) or power.Outcome()
+    plan, outcomes = journal.plan, power.outcomes(journal)
+    verification, nodes = (
+        verify_startup.STEP.of(journal) or verify_startup.Back(),
+        uncordon.STEP.of(journal) or power.Outcome(),
+    )
     report = Startup(
         run=plan.run,
         cluster=plan.cluster,
         found=plan.summary,
         certificate=plan.power.certificate,
-        as_certified=back.as_certified,
-        proof=back.proof,
+        as_certified=verification.as_certified,
+        proof=verification.proof,
         uncordoned=nodes.done,
         left_cordoned=nodes.left,
-        notes=(*notes, *(text for one in said for text in one.notes)),
+        notes=(*notes, *(text for outcome in outcomes for text in outcome.notes)),
     )
     return with_warnings(
         report,
         (
             *reasons_of(plan),
-            *(reason for one in said for reason in reasons_of(one)),
+            *(reason for outcome in outcomes for reason in reasons_of(outcome)),
             *recover.service_warnings(journal),
             *pin_images.warnings(journal),
         ),

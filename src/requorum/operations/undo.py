@@ -1,7 +1,7 @@
-"""Undo a rollback: recover the cluster from the data that the rollback set aside, including writes that are only in its WAL.
+"""Undo a rollback by recovering from the data that it set aside, including writes that exist only in the WAL.
 
-The data is replayed into a snapshot on its own host, and an ordinary recovery starts from that. So the undo is verified,
-journaled and reversible like any other run, and the set-aside data is only read.
+The data is replayed into a snapshot on its own host, and an ordinary recovery starts from that snapshot. The undo is
+therefore verified, journaled and reversible like any other run, and never modifies the set-aside data.
 """
 
 from collections.abc import Sequence
@@ -28,9 +28,14 @@ UNCHANGED = "nothing was changed"
 def undo_rollback(
     run: str, at: HostSelection, operator: Operator, *, powered_off: Sequence[str] = (), again: Sequence[str] = ()
 ) -> Recovery:
-    """Recover from what the rollback of ``run`` set aside. The report warns if that may not include every write.
+    """Recover the cluster from the data that the rollback of ``run`` set aside. The report warns if writes may be
+    missing.
 
-    ``powered_off`` are hosts that are certainly off. ``again`` are the options that name the same hosts, for hints.
+    - ``powered_off``: hosts or members that are known to be powered off
+    - ``again``: command-line options that select these hosts, to append to suggested commands
+
+    Raises UsageError if the run was not rolled back, NoSource if no set-aside db is usable, and Refused if the cluster
+    is serving or the data was already restored. Errors from the recovery itself propagate.
     """
     operator.gate_presence()
     at = run_hosts.for_run(run, at)
@@ -39,104 +44,118 @@ def undo_rollback(
         if journal.state not in (journals.ROLLED_BACK, journals.ROLLING_BACK):
             raise UsageError(f"run {run} was not rolled back, so there is nothing to undo", hint=hints.hint(journal))
         context = run_hosts.context_of(journal, at)
-        aside = _set_aside(context)
-        best = max((held for held in aside if held.db), key=_completeness)
+        set_aside = _set_aside(context)
+        best = max((data for data in set_aside if data.db), key=_completeness)
         _gate_cluster(context, best, again)
-        gap = _gap(context, best, aside)
+        gap = _gap(context, best, set_aside)
         if gap:
             at.tell(f"warning: {gap}")
         snapshot = _snapshot(context, best, at)
-    with run_hosts.world_of(journal.plan, at, powered_off) as world:
+    with run_hosts.world_of(journal.plan, at, powered_off) as access:
         source = f"snapshot {snapshot.path}"
-        done = recover.recover(world, operator, snapshots=[str(snapshot)], source=source, powered_off=powered_off)
-    return add_warnings(done, Reason(code="set-aside-data-incomplete", text=gap)) if gap else done
+        report = recover.recover(access, operator, snapshots=[str(snapshot)], source=source, powered_off=powered_off)
+    return add_warnings(report, Reason(code="set-aside-data-incomplete", text=gap)) if gap else report
 
 
 def _set_aside(context: Context) -> list[Holding]:
-    """Return the members' set-aside data; at least one has a sound db."""
+    """Return each member's set-aside data. Raises NoSource unless at least one member has an intact db."""
     run, members = context.plan.run, data_extent.reachable(context)
-    aside = (
+    set_aside = (
         data_extent.kept(context, data_extent.ROLLED_BACK, members, verify=True)
         if writes.may_have_served(context)
         else []
     )
-    if not any(held.db for held in aside):
-        silent = "".join(f"; {host} was not read: {why}" for host, why in context.journal.absent.items())
+    if not any(data.db for data in set_aside):
+        unread = "".join(f"; {host} was not read: {reason}" for host, reason in context.journal.absent.items())
         raise NoSource(
-            f"the rollback of run {run} has set aside no usable db that clients could have written to{silent}",
+            f"the rollback of run {run} did not set aside a usable db that could contain new writes{unread}",
             changed=UNCHANGED,
-            hint="requorum survey shows what the cluster can be recovered from",
+            hint="run `requorum survey` to list the available recovery sources",
         )
     # A WAL can only be replayed on a host with Python.
-    return [replace(held, tail=None) if not context.host(held.member).has_python else held for held in aside]
+    return [replace(data, tail=None) if not context.host(data.member).has_python else data for data in set_aside]
 
 
-def _completeness(held: Holding) -> tuple[int, int, bool]:
-    """Order by how far db and WAL can be replayed. All members' data is of one cluster, so raft's order applies."""
-    assert held.db is not None
-    if held.tail is not None:
-        return held.tail.to_term, held.tail.to_index, _is_complete(held)
-    return held.db.term, held.db.applied_index, _is_complete(held)
+def _completeness(data: Holding) -> tuple[int, int, bool]:
+    """Return a sort key that ranks set-aside data by the last term and index that can be replayed.
+
+    All the data comes from one cluster, so raft's log ordering applies.
+    """
+    assert data.db is not None
+    if data.tail is not None:
+        return data.tail.to_term, data.tail.to_index, _is_complete(data)
+    return data.db.term, data.db.applied_index, _is_complete(data)
 
 
-def _is_complete(held: Holding) -> bool:
-    """Return whether the snapshot of this data would have every write in its WAL."""
-    return held.whole and held.db is not None and (held.tail is not None or held.revision == held.db.revision)
+def _is_complete(data: Holding) -> bool:
+    """Return whether a snapshot built from this data would include every write in its WAL."""
+    return data.whole and data.db is not None and (data.tail is not None or data.revision == data.db.revision)
 
 
-def _gap(context: Context, best: Holding, aside: Sequence[Holding]) -> str:
-    """Return which acknowledged writes the snapshot may lack, or an empty string if provably none.
+def _gap(context: Context, best: Holding, set_aside: Sequence[Holding]) -> str:
+    """Describe the acknowledged writes that the snapshot may lack, or return an empty string if it provably has them
+    all.
 
-    An acknowledged entry is in a majority of the WALs, so it is in any WAL that is as up-to-date as a majority.
+    An acknowledged entry is in a majority of the WALs, so it is in any WAL that is at least as up to date as a
+    majority.
     """
     assert best.db is not None
     name, last = best.member.name, best.tail.to_index if best.tail else best.db.applied_index
     if best.log is None or not _is_complete(best):
-        return f"{name}'s set-aside WAL cannot be replayed after entry {last}; later writes are not brought back"
-    covered = sum(bool(held.log and held.log.end_is_read and held.log.last <= best.log.last) for held in aside)
+        return f"{name}'s set-aside WAL cannot be replayed past entry {last}, so any later writes are not restored"
+    covered = sum(bool(data.log and data.log.end_is_read and data.log.last <= best.log.last) for data in set_aside)
     if covered < writes.quorum(context.plan):
-        return f"too few of the other set-aside WALs are known to end by {name}'s entry {last}; later writes may be missing"
+        return (
+            f"writes after {name}'s entry {last} may be missing: too few of the other set-aside WALs are known to "
+            "end at or before that entry"
+        )
     return ""
 
 
-def _gate_cluster(context: Context, best: Holding, again: Sequence[str]) -> None:
+def _gate_cluster(context: Context, best: Holding, options: Sequence[str]) -> None:
     run, current = context.plan.run, data_extent.current(context)
-    if by := newer_data.brought_back_by(run, best.revision, current, run_order.later_runs(context.journal)):
+    if restoring_run := newer_data.brought_back_by(run, best.revision, current, run_order.later_runs(context.journal)):
         raise Refused(
-            f"run {by} has already brought back the data that the rollback of run {run} set aside",
+            f"run {restoring_run} has already restored the data set aside by the rollback of run {run}",
             code="run-superseded",
             changed=UNCHANGED,
-            hint=f"requorum cleanup {run} deletes the set-aside copy",
+            hint=f"run `requorum cleanup {run}` to delete the set-aside copy",
         )
-    if serving := [held.member.name for held in current if held.serving]:
+    if serving := [data.member.name for data in current if data.serving]:
         raise Refused(
             f"{who_leads(serving)}; an undo would set aside every write that the cluster has accepted since the rollback",
             code="cluster-live",
             changed=UNCHANGED,
-            hint=f"if that is meant, stop the cluster with {shellwords.requorum('fence', *again)}; then rerun this command",
+            hint=f"to undo the rollback anyway, stop the cluster with `{shellwords.requorum('fence', *options)}`, "
+            "then rerun this command",
         )
 
 
-def _snapshot(context: Context, best: Holding, at: HostSelection) -> Location:
-    """Return a snapshot of the data. It is the db itself if there are no entries to replay."""
+def _snapshot(context: Context, best: Holding, selection: HostSelection) -> Location:
+    """Build a snapshot from set-aside data and return its location. If there is nothing to replay, use the db itself."""
     assert best.db is not None
-    member, tail = best.member, best.tail
+    member, replay = best.member, best.tail
     db = Location(host=member.host, path=best.db.path)
-    if tail is None or best.log is None or tail.to_index == tail.from_index:
+    if replay is None or best.log is None or replay.to_index == replay.from_index:
         return db
-    at.tell(f"replaying entries {tail.from_index + 1} to {tail.to_index} of the set-aside WAL on {member.host}")
-    part = build.Part(wal_dir=best.log.wal_dir, first=tail.from_index + 1, last=tail.to_index)
-    recipe = build.Recipe(
-        db=db.path, parts=(part,), revision=tail.revision, exact=not tail.doubts, saved_snapshot=False
+    selection.tell(
+        f"replaying entries {replay.from_index + 1} to {replay.to_index} of the set-aside WAL on {member.host}"
     )
-    work = context.work(member)
+    part = build.Part(wal_dir=best.log.wal_dir, first=replay.from_index + 1, last=replay.to_index)
+    recipe = build.Recipe(
+        db=db.path, parts=(part,), revision=replay.revision, exact=not replay.doubts, saved_snapshot=False
+    )
+    work_dir = context.work(member)
     try:
-        context.host(member).call(build.build, recipe, work / run_order.REPLAYED, work / "bench", context.tools(member))
+        context.host(member).call(
+            build.build, recipe, work_dir / run_order.REPLAYED, work_dir / "bench", context.tools(member)
+        )
     except (RequorumError, OSError) as err:
         db_only = shellwords.requorum("recover", "--snapshot", str(db), "--source", f"snapshot {db.path}")
         raise RequorumError(
             f"the set-aside WAL on {member.host} could not be replayed: {err}",
             changed=UNCHANGED,
-            hint=f"fix that and rerun this command; or, without the entries after {tail.from_index}: {db_only}",
+            hint=f"fix the problem and rerun this command, or run `{db_only}` to recover without the entries "
+            f"after {replay.from_index}",
         ) from err
-    return Location(host=member.host, path=str(work / run_order.REPLAYED))
+    return Location(host=member.host, path=str(work_dir / run_order.REPLAYED))

@@ -1,4 +1,4 @@
-"""Check that the UPS hook in contrib/ups would shut the cluster down, on each machine that has its settings."""
+"""Check that the UPS hook from contrib/ups could shut down the cluster, on every machine where it is configured."""
 
 import re
 from collections.abc import Collection, Iterator
@@ -17,14 +17,14 @@ from requorum.verdict.model import Finding, Level
 
 SETTINGS = Path("/etc/default/requorum")
 SEARCH_PATH = f"{commands.PATH}:/opt/bin:/root/.local/bin:/root/bin"
-"""The PATH of the hook and of the startup unit."""
+"""The PATH used by the UPS hook and the startup unit."""
 _UNITS = ("requorum-ups.path", "requorum-ups.service")
 _HOOK = Path("/usr/share/requorum/ups/requorum-ups")
 _ENFORCE = Path("/sys/fs/selinux/enforce")
 
 
 def findings(world: ClusterAccess, judged: SurveyAndVerdict) -> list[Finding]:
-    """Check this machine and every reachable host."""
+    """Return the problems with the UPS hook's setup on this machine and on every reachable host."""
     if not judged.verdict.cluster_id:
         return []
     others = [inventory.cluster for inventory in neighbours(world.inventory).values()]
@@ -37,10 +37,10 @@ def findings(world: ClusterAccess, judged: SurveyAndVerdict) -> list[Finding]:
 def _check(host: Connection, cluster: str, others: Collection[str]) -> Iterator[Finding]:
     try:
         for fault in _faults(host, cluster, others):
-            text = f"its UPS would not shut {'every' if others else 'the'} cluster down: {fault}"
+            text = f"the UPS hook would not shut down {'every' if others else 'the'} cluster: {fault}"
             yield Finding(code="ups-misconfigured", level="warning", subject=host.name, text=text, name="ups")
     except (RequorumError, OSError) as err:
-        level: Level = "info" if isinstance(err, PermissionError) else "warning"  # only the hook must run as root
+        level: Level = "info" if isinstance(err, PermissionError) else "warning"  # this check may run without root
         text = f"the UPS hook could not be checked: {err}"
         yield Finding(code="probe-failed", level=level, subject=host.name, text=text, name="ups")
 
@@ -50,19 +50,18 @@ def _faults(host: Connection, cluster: str, others: Collection[str]) -> Iterator
         return
     settings = envfile.parse(text)
     names = settings.get("CLUSTER", "").split(",")
-    wanted = {cluster.rpartition("-")[0], *others}
-    named = wanted & {name.rpartition("-")[0] for name in names}
-    if any(names) and not named:
-        return  # the hook serves another cluster
-    if cluster not in names or named != wanted:  # a rebuild changes the name
-        listed = "what `requorum shutdown --cluster all --dry-run -o name` prints, joined by commas"
+    expected = {cluster.rpartition("-")[0], *others}
+    configured = expected & {name.rpartition("-")[0] for name in names}
+    if any(names) and not configured:
+        return  # the hook is configured for another cluster
+    if cluster not in names or configured != expected:  # a rebuild changes the name
+        listed = "the comma-separated list of names printed by `requorum shutdown --cluster all --dry-run -o name`"
         yield f"CLUSTER in {SETTINGS} must be {listed}" if others else f"set CLUSTER={cluster} in {SETTINGS}"
     if not re.fullmatch("[1-9][0-9]*", settings.get("WITHIN", "").partition(" #")[0].strip() or "120"):
         yield f"WITHIN in {SETTINGS} must be a whole number of seconds"
-    if re.search(
-        r"(?m)^\w+(?:[ \t]+=|=[ \t]+[^\s#]|=.*\r$)", text
-    ):  # systemd accepts these, and the hook's shell does not
-        yield f"{SETTINGS} must have Unix line ends and no spaces around ="
+    # systemd accepts this syntax, but the hook's shell does not.
+    if re.search(r"(?m)^\w+(?:[ \t]+=|=[ \t]+[^\s#]|=.*\r$)", text):
+        yield f"{SETTINGS} must have Unix line endings and no spaces around '='"
     yield from _handover_faults(host)
     if fault := launchers.fault(host, settings.get("REQUORUM") or "requorum", SEARCH_PATH):
         yield f"{fault}; set REQUORUM in {SETTINGS} to the full path of a working installation"
@@ -71,7 +70,7 @@ def _faults(host: Connection, cluster: str, others: Collection[str]) -> Iterator
 
 
 def _handover_faults(host: Connection) -> Iterator[str]:
-    """Under SELinux the daemon may not run ssh, so the hook depends on the units that run the shutdown for it."""
+    """Check the systemd units that run the shutdown under SELinux, which prevents the UPS daemon from running ssh."""
     if _read(host, _ENFORCE).strip() != "1":
         return
     watcher, service = host.call(systemd.show, _UNITS)
@@ -79,8 +78,8 @@ def _handover_faults(host: Connection) -> Iterator[str]:
         watcher.active == "active" and watcher.enabled == "enabled" and service.there and _exists(host, str(_HOOK))
     ):
         yield (
-            f"SELinux keeps the UPS daemon from running ssh; with the hook's files in {_HOOK.parent}, run "
-            f"`systemctl link {_HOOK}.service` and `systemctl enable --now {_HOOK}.path`"
+            f"SELinux prevents the UPS daemon from running ssh; install the hook's files in {_HOOK.parent}, "
+            f"then run `systemctl link {_HOOK}.service` and `systemctl enable --now {_HOOK}.path`"
         )
 
 
@@ -92,7 +91,7 @@ def _read(host: Connection, path: Path) -> str:
 
 
 def _exists(host: Connection, path: str) -> bool:
-    """Return whether an absolute path exists. Raises PermissionError if this user cannot tell."""
+    """Return whether ``path`` is absolute and exists. Raises PermissionError if the user is not allowed to check."""
     try:
         return path.startswith("/") and host.call(files.size_of, path) >= 0
     except (FileNotFoundError, NotADirectoryError):

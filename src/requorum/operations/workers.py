@@ -1,4 +1,4 @@
-"""Query hosts that are never surveyed, of which there may be thousands."""
+"""Query Kubernetes worker hosts, which are never surveyed and may number in the thousands."""
 
 import time
 from collections.abc import Callable, Mapping
@@ -18,7 +18,10 @@ R = TypeVar("R")
 def ask(
     addresses: Mapping[str, Address], job: Callable[[Connection], R], at: HostSelection
 ) -> dict[str, R | Exception]:
-    """Return the result or error of a read-only job on each host. Asks about new host keys, and honors ``at.wait``."""
+    """Run a read-only ``job`` on each host, and return the result or exception by host name.
+
+    Unknown host keys are passed to ``at.accept``. Unreachable hosts are retried for up to ``at.wait`` seconds.
+    """
     if at.accept is not None:
         known_hosts.record(addresses, at.accept)
     password, deadline = at.password(), time.monotonic() + at.wait
@@ -37,6 +40,6 @@ def ask(
 
 
 def describe(name: str, error: Exception) -> str:
-    """Return an error's message and hint, without the host's name."""
+    """Return an error's message and hint, without the leading host name."""
     hint = f" ({error.hint})" if isinstance(error, RequorumError) and error.hint else ""
     return str(error).removeprefix(f"{name}: ") + hint
