@@ -21,6 +21,7 @@ from requorum.inventory.inventory import Inventory
 from requorum.operations import hosts
 from requorum.operations.hosts import ClusterAccess, HostSelection
 from requorum.operations.operator import Operator, Watch
+from requorum.polling import attempts
 from requorum.procedures.model import Plan, Step, StepKind
 from requorum.reasons import Reason, add_warnings, reasons_of
 from requorum.reports.hooks import HookResult, Hooks, HookState
@@ -222,14 +223,14 @@ def _without_running(hook: Hook, state: HookState) -> HookResult:
 def _wait_ready(
     journal: Journal, connections: Connections, watch: Watch, seconds: float, *, need_all: bool
 ) -> hooks_readiness.Readiness:
-    row, deadline = Step(id="hooks/ready", kind=_ROW_KIND, member="", host="cluster"), time.monotonic() + seconds
+    row = Step(id="hooks/ready", kind=_ROW_KIND, member="", host="cluster")
     watch.step(row, "begins", "waiting for the cluster to become ready")
-    while True:
+    for _ in attempts(seconds, 1):
         readiness = hooks_readiness.look(journal, connections, need_all=need_all)
-        if not readiness.obstacle or watch.interrupted() or time.monotonic() > deadline:
-            watch.step(row, "failed" if readiness.obstacle else "done", "" if readiness.obstacle else "ready")
-            return readiness
-        time.sleep(1)
+        if not readiness.obstacle or watch.interrupted():
+            break
+    watch.step(row, "failed" if readiness.obstacle else "done", "" if readiness.obstacle else "ready")
+    return readiness
 
 
 @dataclass(frozen=True, slots=True)

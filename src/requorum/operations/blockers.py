@@ -8,7 +8,7 @@ from collections.abc import Collection, Iterator, Sequence
 from requorum import shellwords
 from requorum.deployments.run_names import SHUTDOWN, held_by, is_power_run
 from requorum.deployments.values import BY_HAND
-from requorum.evidence.leftovers import FoundRun, Leftovers
+from requorum.evidence.leftovers import FoundRun
 from requorum.evidence.model import MemberEvidence
 from requorum.inventory.inventory import neighbours
 from requorum.operations.hosts import ClusterAccess
@@ -137,8 +137,8 @@ class Blockers:
 
     def kept_runs(self) -> list[tuple[str, FoundRun]]:
         """Return a (host, run) pair for each run that has files on a member's host."""
-        found = [(member.host, member.around) for member in self.survey.members]
-        return [(host, stored) for host, around in found if isinstance(around, Leftovers) for stored in around.runs]
+        members = self.survey.members
+        return [(member.host, run) for member in members if member.leftovers for run in member.leftovers.runs]
 
     def _is_followed(self, run: str) -> bool:
         """Return whether a later run has finished. If so, completing this rollback will not restore a skipped member."""

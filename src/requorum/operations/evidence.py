@@ -22,7 +22,6 @@ from requorum.survey import gather
 from requorum.survey.member import status
 
 LINES = 5000
-LOG_BYTES = 1 << 20
 README = """Post-mortem evidence from a requorum run. It contains no etcd keys or values, certificates or private keys.
 
 plan.json          the planned steps and the reasons for them

@@ -178,7 +178,7 @@ def _fence(run: str, connection: Connection, target: Target) -> str:
     affected = []
     if isinstance(target, MemberEvidence):
         _gate_locked(connection, target)
-    if isinstance(target, HostEvidence) or not isinstance(target.deployment, Unknown):
+    if isinstance(target, HostEvidence) or target.known_deployment:
         services = gather.services_of(connection) if _on_systemd(target) else ()
         pods = gather.pods_of(connection) if _on_systemd(target) else ()
         controlplane.fence(connection, pods, run)

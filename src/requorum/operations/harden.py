@@ -4,7 +4,6 @@ etcd reads this setting only when it starts without a WAL, so it needs no restar
 pod whenever its manifest changes. Each change is an atomic rename, so an interrupted command can be rerun.
 """
 
-import time
 from collections.abc import Iterator
 from dataclasses import dataclass, replace
 from pathlib import Path
@@ -17,6 +16,7 @@ from requorum.operations import plan as plans
 from requorum.operations import survey as surveys
 from requorum.operations.hosts import ClusterAccess
 from requorum.operations.operator import Operator
+from requorum.polling import attempts
 from requorum.procedures import recover
 from requorum.procedures.model import PlanMember
 from requorum.proof import check, prove, readiness
@@ -134,16 +134,14 @@ def _change(access: ClusterAccess, member: PlanMember, run: str) -> None:
         raise RequorumError(
             "the updated configuration did not have the expected settings, so the original was restored"
         )
-    deadline = time.monotonic() + prove.HEALTH_SECONDS
-    while _restarts(member) and (reason := _not_back(host, member, old_pids)):
-        if time.monotonic() > deadline:
-            driver.put_back(host, member.deployment, run)
-            raise RequorumError(
-                f"the new etcd pod was not serving after {prove.HEALTH_SECONDS:.0f} s ({reason}); the original "
-                "manifest was restored"
-            )
-        time.sleep(0.5)
-    driver.remove_set_aside(host, member.deployment, run)
+    for _ in attempts(prove.HEALTH_SECONDS, 0.5):
+        if not _restarts(member) or not (reason := _not_back(host, member, old_pids)):
+            driver.remove_set_aside(host, member.deployment, run)
+            return
+    driver.put_back(host, member.deployment, run)
+    raise RequorumError(
+        f"the new etcd pod was not serving after {prove.HEALTH_SECONDS:.0f} s ({reason}); the original manifest was restored"
+    )
 
 
 def _not_back(host: Connection, member: PlanMember, old_pids: set[int]) -> str:

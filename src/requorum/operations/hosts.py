@@ -22,6 +22,7 @@ from requorum.hosts.system.commands import PATH
 from requorum.inventory import find
 from requorum.inventory.inventory import Inventory
 from requorum.operations.credentials import EtcdAuth, resolve
+from requorum.polling import attempts
 
 if TYPE_CHECKING:  # deferred, so that connecting to the hosts can start sooner
     from requorum.procedures.model import Plan
@@ -242,15 +243,10 @@ def connected(
 def _wait(connections: Connections, names: Sequence[str], where: HostSelection) -> None:
     deadline = time.monotonic() + where.wait
     for name in names:
-        said = False
-        while True:
+        for attempt, _ in enumerate(attempts(deadline - time.monotonic(), WAIT_STEP)):
             try:
                 connections[name].call(net.clock)
                 break
-            except Unreachable as err:
-                if time.monotonic() > deadline:
-                    break  # the survey says so
-                if not said:
+            except Unreachable as err:  # the survey reports hosts that stay unreachable
+                if attempt == 0 and time.monotonic() <= deadline:
                     where.tell(f"waiting for {name}: {err.message}")
-                said = True
-                time.sleep(WAIT_STEP)

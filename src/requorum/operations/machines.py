@@ -22,6 +22,7 @@ from requorum.hosts.system import commands
 from requorum.inventory.inventory import Host
 from requorum.operations import workers
 from requorum.operations.hosts import HostSelection
+from requorum.polling import attempts
 from requorum.procedures import shutdown
 from requorum.procedures.model import Plan
 from requorum.reasons import Reason, add_warnings
@@ -143,8 +144,9 @@ def _workers_off(
     for name, result in results.items():
         if name not in faults or not isinstance(result, TimeoutError):
             faults[name] = str(result).removeprefix(f"{name}: ")
-    poll_deadline = min(deadline, time.monotonic() + OFF_SECONDS)
-    while pending and time.monotonic() < poll_deadline:
+    for remaining in attempts(min(deadline - time.monotonic(), OFF_SECONDS), 1) if pending else ():
+        if not remaining:
+            break
         for name, result in sweep(pending, lambda _: _STILL_ON, password, deadline).items():
             if isinstance(result, client.NoAnswer):
                 faults[name] = ""
@@ -155,7 +157,8 @@ def _workers_off(
                 faults[name] = (
                     f"the power-off was requested, but checking the host failed: {workers.describe(name, result)}"
                 )
-        time.sleep(min(max(poll_deadline - time.monotonic(), 0), 1) if pending else 0)
+        if not pending:
+            break
     return {name: faults[name] for name in addresses}
 
 

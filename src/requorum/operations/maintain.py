@@ -27,6 +27,7 @@ from requorum.operations import check
 from requorum.operations import survey as surveys
 from requorum.operations.hosts import ClusterAccess
 from requorum.operations.operator import Operator
+from requorum.polling import attempts, wait_until
 from requorum.procedures import recover, shutdown
 from requorum.procedures.model import PlanMember
 from requorum.proof import alarms, prove
@@ -222,15 +223,15 @@ def _out_of_the_loop(access: ClusterAccess, member: PlanMember, stack: contextli
     deadline, reason = time.monotonic() + prove.HEALTH_SECONDS, "kubelet has not started etcd"
     while time.monotonic() < deadline:
         kinds.of(member.deployment).start(host, member.deployment, Path(member.tools.etcd))
-        while not host.call(processes.holders_of, folders_of(member)) and time.monotonic() < deadline:
-            time.sleep(0.2)
+        wait_until(lambda: host.call(processes.holders_of, folders_of(member)), deadline - time.monotonic(), 0.2)
         stack.enter_context(probes.paused(host))
-        while host.call(processes.holders_of, folders_of(member)) and time.monotonic() < deadline:
+        for remaining in attempts(deadline - time.monotonic(), 0.5):
+            if not remaining or not host.call(processes.holders_of, folders_of(member)):
+                break
             probe = health.check(host, config, lambda: binaries.find(host, member.deployment, config))
             if probe.serving:
                 return
             reason = probe.reason
-            time.sleep(0.5)
     raise Refused(
         f"{member.name} is still not serving after {prove.HEALTH_SECONDS:.0f} s: {reason}",
         code="not-all-serving",

@@ -6,7 +6,6 @@ import os
 import sys
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
-from functools import partial
 from pathlib import Path
 
 import msgspec
@@ -50,8 +49,9 @@ def check_ready(world: ClusterAccess, *, powered_off: Sequence[str] = ()) -> Rea
 
     Hosts in ``powered_off`` are skipped. A failure on a host is reported as a finding instead of being raised.
     """
-    look = partial(gather.survey_hosts, in_full=False, powered_off=powered_off)
-    survey = look(world.inventory, world.connections, world.programs)
+    survey = gather.survey_hosts(
+        world.inventory, world.connections, world.programs, in_full=False, powered_off=powered_off
+    )
     survey = surveys.without_powered_off(world, survey, powered_off)
     verdict, run = decide(survey), f"by-hand-{plans.new_run()}"
     bin_dir = world.programs.folder if world.programs else ""
@@ -235,7 +235,7 @@ def _facts(survey: Survey, host: HostEvidence, member: PlanMember | None) -> dic
         facts |= {
             "member": config.name,
             "etcd": f"{member.tools.version} ({member.deployment.kind})",
-            "programs": member.deployment.image or ("" if evidence.binaries is None else evidence.binaries.folder),
+            "programs": member.deployment.image or (evidence.binaries.folder if evidence.binaries else ""),
             "configuration": ", ".join(member.deployment.files),
             "data dir": member.place.data_dir,
             "WAL dir": member.place.wal_dir,

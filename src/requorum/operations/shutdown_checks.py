@@ -160,14 +160,5 @@ def check_cluster(
 def _unnamed(access: ClusterAccess, names: Sequence[str]) -> list[Reason]:
     known = {host.name.lower().partition(".")[0] for host in (*access.inventory.hosts, *access.inventory.workers)}
     others = objects.some([name for name in names if name.partition(".")[0] not in known])
-    return (
-        [
-            Reason(
-                code="nodes-not-in-inventory",
-                text="only hosts in the inventory are powered off, and these nodes match none of them by name: "
-                f"{others}",
-            )
-        ]
-        if others
-        else []
-    )
+    text = f"only hosts in the inventory are powered off, and these nodes match none of them by name: {others}"
+    return [Reason(code="nodes-not-in-inventory", text=text)] if others else []

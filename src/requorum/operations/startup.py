@@ -6,14 +6,13 @@ A startup can continue from any interrupted shutdown or startup, so it also serv
 import contextlib
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, replace
 
 from requorum.deployments import name_resolution
 from requorum.errors import Refused, RequorumError, StoppedMidway, Unreachable, UsageError
-from requorum.evidence.model import STARTUP, Survey, Unknown
+from requorum.evidence.model import STARTUP, Survey
 from requorum.hosts import machine
-from requorum.hosts.parallel import parallel_map
+from requorum.hosts.parallel import in_background, parallel_map
 from requorum.hosts.system import net
 from requorum.inventory.inventory import neighbours
 from requorum.operations import (
@@ -30,6 +29,7 @@ from requorum.operations import plan as plans
 from requorum.operations import survey as surveys
 from requorum.operations.hosts import ClusterAccess, HostSelection
 from requorum.operations.operator import Operator
+from requorum.polling import attempts
 from requorum.procedures import gates, shutdown
 from requorum.procedures import startup as procedure
 from requorum.procedures.model import Plan, Power
@@ -205,10 +205,10 @@ def _judge(
 ) -> _Found:
     """Decide how to start a cluster, without changing it. Raises Refused, Locked or Unreachable if it must not start."""
     names = _answering(cluster_access, off)
-    with ThreadPoolExecutor(max_workers=1) as pool:
-        asking = pool.submit(parallel_map, lambda name: machine.time_service(cluster_access.connections[name]), names)
+    connections = [cluster_access.connections[name] for name in names]
+    with in_background(lambda: parallel_map(machine.time_service, connections)) as time_services:
         survey = shutdown_record.vouched(_surveyed(cluster_access, off, notify))
-    services = dict(zip(names, asking.result(), strict=True))
+    services = dict(zip(names, time_services.result(), strict=True))
     powered_off = plans.with_members(cluster_access, survey, off)
     previous = previous_runs.look(survey, cluster_access.connections, take_over=take_over)
     assessment = surveys.judged(shutdown_record.ignored(survey) if options.force else survey)
@@ -262,11 +262,7 @@ def _start(
             return _start(cluster_access, found, operator, options, off, notify, take_over=take_over, looks=looks - 1)
         report = _after(recovery, cluster_access, operator, options, off)
         recovery_warnings = [reason for reason in reasons_of(recovery) if reason.code != "nodes-cordoned"]
-        updated = replace(
-            report,
-            found=decision.why,
-            recovery=recovery,
-        )
+        updated = replace(report, found=decision.why, recovery=recovery)
         return with_warnings(updated, merged(recovery_warnings, reasons_of(report)))
     run, bin_dir = plans.new_run() + STARTUP, cluster_access.programs.folder if cluster_access.programs else ""
     stopped = (
@@ -378,16 +374,15 @@ def _unreachable(reasons: Mapping[str, str], off: Sequence[str]) -> Unreachable:
 
 def _surveyed(cluster_access: ClusterAccess, off: Sequence[str], notify: Callable[[str], object]) -> Survey:
     """Survey every disk in full, first allowing time for any members that are starting on their own."""
-    deadline = time.monotonic() + COMING_SECONDS
-    survey = surveys.survey_hosts(cluster_access, (), off, in_full=True)
-    unreachable = {host.name: host.unreachable for host in survey.hosts if host.unreachable}
-    if unreachable or not survey.members:
-        raise _unreachable(unreachable, off)
-    if procedure.coming_up(survey):
-        notify("waiting for etcd, which is already starting")
-    while procedure.coming_up(survey) and time.monotonic() < deadline:
-        time.sleep(1)
+    for attempt, _ in enumerate(attempts(COMING_SECONDS, 1)):
         survey = surveys.survey_hosts(cluster_access, (), off, in_full=True)
+        unreachable = {host.name: host.unreachable for host in survey.hosts if host.unreachable}
+        if attempt == 0 and (unreachable or not survey.members):
+            raise _unreachable(unreachable, off)
+        if not procedure.coming_up(survey):
+            break
+        if attempt == 0:
+            notify("waiting for etcd, which is already starting")
     return survey
 
 
@@ -430,13 +425,11 @@ def _gate_obstacles(cluster_access: ClusterAccess, survey: Survey, names: Sequen
 
 def _lost_addresses(cluster_access: ClusterAccess, survey: Survey, names: Sequence[str]) -> Iterator[str]:
     for member in survey.members:
-        deployment = member.deployment
-        if member.name not in names or isinstance(deployment, Unknown) or member.known_config is None:
+        deployment, config = member.known_deployment, member.known_config
+        if member.name not in names or deployment is None or config is None:
             continue
         on_host = not deployment.image or "kubelet.service" in deployment.units
-        for address in (
-            name_resolution.not_its_own(cluster_access.connections[member.host], member.known_config) if on_host else ()
-        ):
+        for address in name_resolution.not_its_own(cluster_access.connections[member.host], config) if on_host else ():
             yield (
                 f"{member.host} no longer has the address {address}, which {member.name} listens on (restore "
                 "the address, or update etcd's configuration and run `requorum recover`)"

@@ -87,7 +87,7 @@ def _read(blockers: Blockers, host: HostEvidence) -> _Found:
         try:
             if isinstance(member.place, Unknown):
                 raise RequorumError(member.place.unknown)
-            configs = () if member.known_deployment is None else member.known_deployment.files
+            configs = member.known_deployment.files if member.known_deployment else ()
             listing.entries = traces.run_entries(connection, member.place, configs)
         except (RequorumError, OSError) as err:
             listing.faults.append(f"the list of locks and files may be incomplete: {err}")

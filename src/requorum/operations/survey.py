@@ -2,7 +2,6 @@
 
 from collections.abc import Sequence
 from dataclasses import replace
-from functools import partial
 from pathlib import Path
 
 from requorum.errors import Unreachable
@@ -49,8 +48,7 @@ def survey_dirs(
     - ``programs``: the etcd binaries on this machine, if any
     """
     paths = [Path(path) for path in hosts.absolute_snapshots(snapshots, ())]
-    read = partial(gather.survey_dirs, in_full=in_full, snapshots=paths, wal_dirs=wal_dirs, binaries=programs)
-    return read(tuple(dirs))
+    return gather.survey_dirs(tuple(dirs), in_full=in_full, snapshots=paths, wal_dirs=wal_dirs, binaries=programs)
 
 
 def survey_hosts(
@@ -63,8 +61,9 @@ def survey_hosts(
     - ``in_full``: read and verify every file completely
     """
     paths = hosts.absolute_snapshots(snapshots, world.connections.names())
-    read = partial(gather.survey_hosts, in_full=in_full, snapshots=paths, powered_off=powered_off)
-    survey = read(world.inventory, world.connections, world.programs)
+    survey = gather.survey_hosts(
+        world.inventory, world.connections, world.programs, in_full=in_full, snapshots=paths, powered_off=powered_off
+    )
     unreachable = [host for host in survey.hosts if host.unreachable]
     if unreachable and len(unreachable) == len(survey.hosts):
         address = next(host.address for host in world.inventory.hosts if host.name == unreachable[0].name)

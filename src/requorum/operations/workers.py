@@ -1,6 +1,5 @@
 """Query Kubernetes worker hosts, which are never surveyed and may number in the thousands."""
 
-import time
 from collections.abc import Callable, Mapping
 from typing import TypeVar
 
@@ -11,6 +10,7 @@ from requorum.hosts.ssh import known_hosts
 from requorum.hosts.ssh.address import Address
 from requorum.hosts.sweep import sweep
 from requorum.operations.hosts import WAIT_STEP, HostSelection
+from requorum.polling import attempts
 
 R = TypeVar("R")
 
@@ -24,18 +24,15 @@ def ask(
     """
     if at.accept is not None:
         known_hosts.record(addresses, at.accept)
-    password, deadline = at.password(), time.monotonic() + at.wait
-    results = sweep(addresses, job, password)
-    announced = False
-    while time.monotonic() < deadline:
-        missing = {name: addresses[name] for name, result in results.items() if isinstance(result, Unreachable)}
-        if not missing:
+    password, pending = at.password(), addresses
+    results: dict[str, R | Exception] = {}
+    for attempt, remaining in enumerate(attempts(at.wait, WAIT_STEP)):
+        results |= sweep(pending, job, password)
+        pending = {name: addresses[name] for name, result in results.items() if isinstance(result, Unreachable)}
+        if not pending:
             break
-        if not announced:
-            at.tell(f"waiting for {abridged([*missing])}")
-            announced = True
-        time.sleep(WAIT_STEP)
-        results |= sweep(missing, job, password)
+        if attempt == 0 and remaining:
+            at.tell(f"waiting for {abridged([*pending])}")
     return results
 
 
