@@ -5,11 +5,7 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, replace
 
 from requorum.errors import RequorumError
-from requorum.evidence.model import (
-    Certificate,
-    Survey,
-    is_power_run,
-)
+from requorum.evidence.model import Certificate, Survey, is_power_run
 from requorum.hosts.parallel import parallel_map
 from requorum.operations import cron, ready, ups
 from requorum.operations import survey as surveys

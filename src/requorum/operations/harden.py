@@ -41,8 +41,7 @@ class Hardened:
 
 
 def harden(world: ClusterAccess, operator: Operator, *, restart: bool = False) -> Iterator[Hardened]:
-    """Change ``initial-cluster-state`` from ``new`` to ``existing``, and yield a result for each member that had
-    ``new``.
+    """Change ``initial-cluster-state`` from ``new`` to ``existing``, and yield a result per affected member.
 
     Static pods are changed only if ``restart`` is true, and then one at a time. Raises Refused unless every member is
     serving, Locked if a run holds a member's lock, and StoppedMidway if a change fails.

@@ -59,12 +59,7 @@ def recover(
     """
     operator.gate_presence()
     planned = plans.plan_recovery(
-        world,
-        snapshots=snapshots,
-        source=source,
-        powered_off=powered_off,
-        without=without,
-        seen_revision=seen_revision,
+        world, snapshots=snapshots, source=source, powered_off=powered_off, without=without, seen_revision=seen_revision
     )
     (report,) = after_recovery.finish_all([begin(planned, world, operator)], world.where, operator, [world])
     return report

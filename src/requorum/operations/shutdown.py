@@ -125,11 +125,7 @@ def _plan(
     origin.remember(run, access.inventory)  # rolling back a shutdown runs a startup, which needs the hooks
     if procedure.is_down(survey, options) and not previous.interrupted:
         empty_plan = with_warnings(
-            replace(
-                procedure.base_plan(survey, verdict, {}, run, bin_dir, ()),
-                kind="shutdown",
-                power=options,
-            ),
+            replace(procedure.base_plan(survey, verdict, {}, run, bin_dir, ()), kind="shutdown", power=options),
             neighbor_warnings,
         )
         return Planned(survey=survey, verdict=verdict, plan=empty_plan)

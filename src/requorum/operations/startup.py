@@ -300,10 +300,7 @@ def _start(
         for name in sorted(() if main else stopped)
     ]
     plan = with_warnings(
-        replace(
-            plan,
-            powered_off=tuple(name for name in found.powered_off if name in assessment.verdict.unsurveyed),
-        ),
+        replace(plan, powered_off=tuple(name for name in found.powered_off if name in assessment.verdict.unsurveyed)),
         warnings,
     )
     plan = origin.with_hooks(plan, cluster_access.inventory)

@@ -28,8 +28,7 @@ UNCHANGED = "nothing was changed"
 def undo_rollback(
     run: str, at: HostSelection, operator: Operator, *, powered_off: Sequence[str] = (), again: Sequence[str] = ()
 ) -> Recovery:
-    """Recover the cluster from the data that the rollback of ``run`` set aside. The report warns if writes may be
-    missing.
+    """Recover from the data set aside by the rollback of ``run``. The report warns if writes may be missing.
 
     - ``powered_off``: hosts or members that are known to be powered off
     - ``again``: command-line options that select these hosts, to append to suggested commands
@@ -93,8 +92,7 @@ def _is_complete(data: Holding) -> bool:
 
 
 def _gap(context: Context, best: Holding, set_aside: Sequence[Holding]) -> str:
-    """Describe the acknowledged writes that the snapshot may lack, or return an empty string if it provably has them
-    all.
+    """Describe the acknowledged writes that the snapshot may lack. The result is empty if it provably has them all.
 
     An acknowledged entry is in a majority of the WALs, so it is in any WAL that is at least as up to date as a
     majority.
