@@ -1,4 +1,4 @@
-"""The command that leads on from a verdict."""
+"""Suggest the command to run after a verdict."""
 
 from collections.abc import Sequence
 
@@ -13,37 +13,38 @@ from requorum.verdict.model import Verdict
 
 
 def typed(*words: str) -> str:
-    """A command of requorum's, for a shell."""
+    """Return a shell-quoted requorum command line with the given arguments."""
     return shellwords.requorum(*words)
 
 
 def on_hosts(survey: Survey, verdict: Verdict, where: Sequence[str], more: Sequence[str] = ()) -> str:
-    """``where`` are the options that name the hosts, ``more`` those that only a recovery takes."""
+    """Return the command to run next after a survey of the hosts.
+
+    ``where`` holds the options that select the hosts. ``more`` holds source options, such as ``--snapshot``.
+    """
     if is_shut_down(survey, verdict) and not more:
         return typed("startup", *where)
     if verdict.kind in (model.START_AS_IS, model.REBUILD):
         return typed("recover", *where, *more)
     if verdict.kind == model.NOTHING:
-        return f"{typed('recover', *where, *more)} --snapshot FILE   # your newest backup"
+        return f"{typed('recover', *where, *more)} --snapshot FILE   # your latest backup"
     if can_choose(survey, verdict):
-        return f"{typed('recover', *where, *more)} --source ID   # once you know which to keep"
+        return f"{typed('recover', *where, *more)} --source ID   # after you have chosen a source"
     if broken := advice.to_replace(survey, verdict):
         return typed("member", "replace", broken[0], *where)
     if not gates.living(survey):
-        return f"{typed('survey', '--verify', *where, *more)}   # once what is named below is put right"
+        return f"{typed('survey', '--verify', *where, *more)}   # after you have fixed the problems below"
     return next(iter(starts(survey, verdict)), typed("check", *where))
 
 
 def is_shut_down(survey: Survey, verdict: Verdict) -> bool:
-    """Whether the cluster is down because it was shut down, and no disk speaks against that."""
-    certificate = shutdown_record.in_force(survey.members) if verdict.kind == model.START_AS_IS else None
-    return certificate is not None and not any(
-        shutdown_record.contradiction(member, certificate) for member in survey.members
-    )
+    """Return whether the cluster was shut down on purpose and no disk contradicts the shutdown record."""
+    record = shutdown_record.in_force(survey.members) if verdict.kind == model.START_AS_IS else None
+    return record is not None and not any(shutdown_record.contradiction(member, record) for member in survey.members)
 
 
 def starts(survey: Survey, verdict: Verdict) -> list[str]:
-    """What starts each member that the verdict says is merely stopped."""
+    """Return the start command for each stopped member that can safely rejoin the cluster."""
     return [
         f"{kinds.by_hand(member.known_deployment).start(member.known_deployment)[-1]}   {shellwords.comment(f'on {member.host}')}"
         for member in survey.members
@@ -54,12 +55,12 @@ def starts(survey: Survey, verdict: Verdict) -> list[str]:
 
 
 def can_choose(survey: Survey, verdict: Verdict) -> bool:
-    """Whether naming a source settles what is undecided: not while something serves."""
+    """Return whether ``--source`` can resolve an undecided verdict. It cannot while any member is serving."""
     return verdict.kind == model.UNDECIDED and bool(verdict.sources) and not gates.living(survey)
 
 
 def remember(survey: Survey, verdict: Verdict) -> None:
-    """Let the shell complete what the next command may name."""
+    """Save the host names, member names and source IDs for shell completion."""
     state.remember(
         {
             "hosts": [host.name for host in survey.hosts],

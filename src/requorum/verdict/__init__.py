@@ -1,1 +1,4 @@
-"""What the evidence allows, with the proof and the writes each choice would lose. Pure: values in, values out."""
+"""Decide how a surveyed cluster can be recovered, and how many writes each option would lose.
+
+This package does no I/O.
+"""

@@ -13,7 +13,7 @@ Code = TypeVar("Code", bound=str, covariant=True)
 
 @dataclass(frozen=True)
 class Reason(Generic[Code]):
-    """A code for decisions and the sentence that explains it to people."""
+    """A stable code for program logic, paired with a human-readable explanation."""
 
     code: Code
     text: str
@@ -23,7 +23,7 @@ class Reason(Generic[Code]):
 
 
 def text_of(reason: Reason[str] | None) -> str:
-    """Return the reason's sentence, or an empty string if there is no reason."""
+    """Return the reason's text, or an empty string if ``reason`` is None."""
     return reason.text if reason else ""
 
 
@@ -155,28 +155,28 @@ FindingCode = Literal[
     "hosts-not-checked",
     "backup-unusable",
 ]
-"""What a finding is about."""
+"""The stable code that identifies the type of a finding."""
 
 FINDINGS: Final[Mapping[FindingCode, str]] = {
     "host-unreachable": "The host could not be reached.",
-    "host-not-inspected": "The host answers, but its services could not be listed.",
-    "no-python": "The host has no usable Python, so only a recovery reads its db in full.",
+    "host-not-inspected": "The host responds, but its services could not be listed.",
+    "no-python": "The host has no usable Python, so its db is read in full only during a recovery.",
     "clock-skew": "The hosts' clocks differ enough to affect leases and certificates.",
     "known-etcd-bugs": "This etcd version has known bugs that affect data.",
     "minor-upgrade": "The next start would upgrade the data to a newer minor version of etcd.",
     "certificate-unreadable": "A TLS certificate cannot be read.",
     "certificate-expired": "A TLS certificate has expired.",
-    "certificate-not-yet-valid": "A TLS certificate is not valid yet by its host's clock.",
+    "certificate-not-yet-valid": "A TLS certificate is not yet valid according to its host's clock.",
     "certificate-expiring": "A TLS certificate expires soon.",
-    "layout-obstacle": "The member's files cannot be moved aside where they are.",
+    "layout-obstacle": "The disk layout prevents the member's files from being set aside.",
     "fenced": "The member was fenced with `requorum fence` and cannot start.",
-    "start-blocked": "Something other than its files keeps the member from running.",
-    "process-holds-files": "A process that does not answer has the member's files open.",
+    "start-blocked": "The member cannot run, for a reason unrelated to its data files.",
+    "process-holds-files": "A process has the member's files open but does not respond to status requests.",
     "alarm-active": "A db records an active etcd alarm.",
     "wal-missing": "The member has no usable WAL.",
     "wal-not-read": "The member's WAL could not be read.",
     "wal-damaged": "The member's WAL has damaged records.",
-    "wal-truncated": "The last WAL file is shorter than etcd preallocates it.",
+    "wal-truncated": "The last WAL file is shorter than the size that etcd preallocates.",
     "db-missing": "The member has no usable db.",
     "db-not-read": "The member's db could not be read.",
     "db-damaged": "The member's db has damaged pages.",
@@ -185,35 +185,35 @@ FINDINGS: Final[Mapping[FindingCode, str]] = {
     "db-ahead-of-wal": "The db is ahead of its WAL, so etcd would skip new entries as already applied.",
     "db-contradicted": "The db contradicts its WAL, its own records or the other members.",
     "data-diverged": "The member's data differs from the majority's.",
-    "data-not-compared": "The WAL shares no entry with the others, and the db could not be compared with theirs.",
-    "writes-not-confirmed": "The member lags so far that the others show no trace of its newest writes.",
+    "data-not-compared": "The WAL shares no entry with the other members' WALs, and the dbs could not be compared.",
+    "writes-not-confirmed": "The member is so far behind that its newest writes can no longer be found on the other members.",
     "torn-tail": "The end of the WAL is damaged, but no quorum can have acknowledged those entries.",
-    "divergent-timeline": "The WAL diverges from the timeline that the verdict follows.",
-    "wal-recreated": "The WAL was re-created or restored, so it does not count toward the proof.",
-    "disk-rolled-back": "The disk lacks entries that the member once had, so it does not count toward the proof.",
+    "divergent-timeline": "The WAL diverges from the timeline that the verdict is based on.",
+    "wal-recreated": "The WAL was re-created or restored, so it cannot be used to prove the loss.",
+    "disk-rolled-back": "The disk lacks entries that the member once had, so it cannot be used to prove the loss.",
     "same-disk": "Two members use the same files.",
     "copied-disk": "The disk has another member's ID.",
-    "peer-url-changed": "The member's configured peer URL differs from the one the cluster knows.",
+    "peer-url-changed": "The member's configured peer URL differs from the one in the cluster's member list.",
     "member-removed": "The member was removed from the cluster.",
     "learner": "The member is a learner and does not vote.",
     "other-cluster": "The WAL belongs to another cluster.",
     "lone-member": "The only WAL left belongs to a one-member cluster, but more members are expected.",
-    "false-quorum": "The running members lack writes that exist elsewhere, or may lack them.",
+    "false-quorum": "The running members lack, or may lack, writes that exist elsewhere.",
     "live-data-differs": "The running members contradict each other or their own disks.",
     "commit-ahead": "A server log or shutdown record shows a committed entry that no disk has.",
-    "revision-ahead": "A revision was served that no disk or snapshot reaches.",
-    "db-ahead-of-repair": "A db contains writes that etcd's own repair cut off its WAL.",
+    "revision-ahead": "The cluster once served a higher revision than any disk or snapshot contains.",
+    "db-ahead-of-repair": "A db contains writes that etcd's automatic repair truncated from the WAL.",
     "snapshot-ahead": "A snapshot is ahead of every disk.",
     "snapshot-unconfirmed": "A snapshot has writes that no db confirms, and a member's disk was emptied or rolled back.",
     "snapshot-other-incarnation": "A snapshot is, or may be, from another incarnation of the cluster.",
-    "snapshot-other-cluster": "A snapshot was taken from other members and is refused.",
+    "snapshot-other-cluster": "A snapshot was rejected because it is from a cluster with different members.",
     "snapshot-unreadable": "A snapshot cannot be read.",
     "snapshot-damaged": "A snapshot is too damaged to use.",
     "snapshot-bad-checksum": "A snapshot can be read, but its checksum is wrong.",
     "snapshot-no-checksum": "A snapshot is a plain copy of a db and may be incomplete.",
-    "hazardous-setting": "A setting would do harm at the next start; the finding's name says which.",
-    "unknown-flag": "etcd does not know a configured flag and would refuse to start.",
-    "ignored-setting": "etcd does not know a configured variable or key and ignores it.",
+    "hazardous-setting": "A setting is unsafe for the next start of etcd. The finding's `name` field identifies the problem.",
+    "unknown-flag": "etcd does not recognize a configured flag and would refuse to start.",
+    "ignored-setting": "etcd ignores an environment variable or configuration key that it does not recognize.",
     "unresolved-name": "A host name in the member's configuration does not resolve.",
     "quota-exceeded": "The db has reached its quota.",
     "quota-nearly-full": "The db is close to its quota.",
@@ -221,67 +221,67 @@ FINDINGS: Final[Mapping[FindingCode, str]] = {
     "member-dir-renamed": "The `member` directory was renamed, so etcd would start empty.",
     "open-files-displaced": "A running etcd uses files that were moved or deleted.",
     "run-unfinished": "A recovery, replacement or rollback has not finished.",
-    "writes-rolled-back": "A rollback took writes out of service, and no source includes them.",
-    "run-keeps-data": "A finished run keeps data until `requorum cleanup RUN`.",
+    "writes-rolled-back": "A rollback set aside writes that no recovery source includes.",
+    "run-keeps-data": "Data from a finished run is kept until you run `requorum cleanup RUN`.",
     "data-moved": "The data dir is empty, but a leftover directory contains data.",
-    "leftover-ahead": "A leftover directory contains more than the data dir.",
+    "leftover-ahead": "A leftover directory is ahead of the data dir.",
     "leftover-directory": "A leftover directory contains etcd data that is not ahead of the data dir.",
     "neighbor-cluster": "A nearby directory belongs to another cluster on the same host.",
     "leftover-wal": "etcd repaired the WAL and kept the original file.",
-    "leftover-received-db": "The data dir contains a db that a leader sent.",
+    "leftover-received-db": "The data dir contains a db snapshot received from a leader.",
     "leftover-db": "A snapshot or a copy of a db is in or next to the data dir.",
-    "foreign-files": "The data dir contains files that are not etcd's.",
+    "foreign-files": "The data dir contains files that do not belong to etcd.",
     "leftovers-not-read": "Some files near the data dir could not be read.",
     "server-log-not-read": "etcd's server log could not be read, so it was not compared with the disk.",
     "v2-keys": "The cluster has v2 keys, which no db or snapshot contains.",
     "shutdown-mismatch": "The disk differs from the shutdown record.",
     "disks-swapped": "Members have each other's disks.",
     "shutdown-covers-truncation": "A WAL file is truncated, but every disk matches the shutdown record.",
-    "shutdown-snapshot": "The cluster was shut down, and a snapshot was saved before that.",
+    "shutdown-snapshot": "A snapshot was saved before the cluster was shut down.",
     "members-not-compared": "The running members could not be compared.",
     "member-behind": "A member has not applied all entries.",
-    "member-not-serving": "Some members do not serve, although a quorum does.",
+    "member-not-serving": "The cluster has quorum, but some members are not serving.",
     "shut-down": "The cluster was shut down and has not been started since.",
     "quorum-lost": "No quorum is serving.",
     "quorum-unknown": "Too few members could be inspected to tell whether a quorum is serving.",
-    "quorum-in-doubt": "Members are serving, but the verdict does not trust them.",
+    "quorum-in-doubt": "Members are serving, but the survey found reasons to doubt their data.",
     "stopped-disk-ahead": "A stopped member's disk has, or may have, writes that the running cluster lacks.",
     "initial-cluster-state-new": "`initial-cluster-state` is `new`, so a wiped member could bootstrap an empty cluster.",
-    "restart-would-fail": "The member is running and would not start again.",
+    "restart-would-fail": "The member is running but would fail to restart.",
     "no-space": "The host lacks the free space that a recovery needs.",
     "layout-unknown": "The member's directories cannot be inspected.",
     "binaries-missing": "No usable etcd binaries are available for the member.",
     "config-changed": "The member's configuration has changed since it started.",
-    "no-revision-bump": "This etcd version cannot raise the revision in a restore.",
-    "quorum-margin": "How many more voters may fail.",
+    "no-revision-bump": "This etcd version cannot bump the revision during a restore.",
+    "quorum-margin": "The number of additional voter failures that the cluster can tolerate.",
     "member-unstarted": "A member was added and has never started.",
-    "unlisted-member": "A process or a db has a member ID that the cluster does not list at that place.",
+    "unlisted-member": "A process or db has a member ID that the cluster does not list for that member.",
     "nodes-cordoned": "Nodes are still cordoned from a shutdown.",
-    "last-shutdown": "When the last shutdown record was written, if any.",
-    "last-backup": "When the last backup was taken, if any.",
+    "last-shutdown": "The time of the last shutdown record, if any.",
+    "last-backup": "The time of the last backup, if any.",
     "db-growth": "At its current rate of growth the db will reach its quota.",
     "host-suspended": "The host was, or may have been, suspended or paused.",
-    "power-run-unfinished": "A shutdown or a startup has not ended.",
-    "fence-left": "etcd, kubelet or the control plane is fenced, and the run that fenced it is not at work.",
-    "lock-left": "A member's lock was left by a run that has ended, or cannot be read.",
+    "power-run-unfinished": "A shutdown or startup has not finished.",
+    "fence-left": "etcd, kubelet or the control plane is fenced by a run that is no longer active.",
+    "lock-left": "A member's lock is unreadable or was left by a run that has ended.",
     "ups-misconfigured": "The UPS hook would not shut this cluster down.",
-    "cron-misconfigured": "A job in the user's crontab would not find the program.",
-    "probe-failed": "Something could not be checked; the text says why.",
-    "lesser-etcd-bug": "This etcd version has a bug that costs one member at most, or that Kubernetes does not trigger.",
+    "cron-misconfigured": "A job in the user's crontab would not find the requorum executable.",
+    "probe-failed": "A check could not be performed. The message gives the reason.",
+    "lesser-etcd-bug": "This etcd version has a bug that affects at most one member, or that Kubernetes does not trigger.",
     "images-at-risk": "The container runtime may delete its images after a power cut.",
-    "state-dir-unwritable": "A run could not keep its journal on this machine.",
-    "not-root": "Stopping the host's units needs root.",
+    "state-dir-unwritable": "A run would be unable to write its journal on this machine.",
+    "not-root": "Stopping the host's systemd units requires root.",
     "sudo-unresolved": "sudo cannot resolve the host's own name, so each sudo call may wait for DNS.",
-    "settings-unusable": "The member's configuration cannot be read, changed or started.",
-    "data-not-recoverable": "The member's data cannot be read, moved or recovered as it is.",
+    "settings-unusable": "The member's configuration cannot be read, changed or used to start etcd.",
+    "data-not-recoverable": "The member's data cannot be read, moved or recovered in its current state.",
     "certificate-problem": "A TLS certificate is unreadable, expired, about to expire or not valid yet.",
-    "image-missing": "A container image is missing, or the runtime cannot be asked for it.",
+    "image-missing": "A container image is missing, or the container runtime cannot be queried.",
     "disk-pressure": "kubelet may delete images because the disk is nearly full.",
     "member-not-surveyed": "The inventory lacks a voter, or no member was checked.",
     "auth-enabled": "Authentication is enabled, and the credentials are missing, wrong or could not be checked.",
     "no-control-plane": "The inventory names no control-plane host.",
     "hosts-not-checked": "Hosts that were declared powered off were not checked.",
-    "backup-unusable": "A backup in the inventory cannot be recovered from.",
+    "backup-unusable": "A backup listed in the inventory cannot be used for recovery.",
 }
 
 RefusalCode = Literal[
@@ -292,20 +292,20 @@ RefusalCode = Literal[
     "unknown-flag",
     "version-mismatch",
 ]
-"""Why a verdict may not be carried out."""
+"""The reason why requorum refuses to act on a verdict."""
 
 REFUSALS: Final[Mapping[RefusalCode, str]] = {
-    "auth-enabled": "Authentication is enabled. Only stored reports of earlier versions have this refusal.",
+    "auth-enabled": "Authentication is enabled. This code appears only in reports saved by earlier versions.",
     "open-files-displaced": "Stopping a running etcd could lose files that were moved or deleted.",
-    "hazardous-setting": "A setting would do harm at the next start.",
-    "unknown-flag": "etcd does not know a configured flag and would refuse to start.",
-    "version-mismatch": "The available binaries are of a minor version that must not open this data.",
+    "hazardous-setting": "A setting is unsafe for the next start of etcd.",
+    "unknown-flag": "etcd does not recognize a configured flag and would refuse to start.",
+    "version-mismatch": "The minor version of the available etcd binaries is incompatible with the data.",
 }
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Refusal:
-    """Why a verdict may not be carried out, and what to change."""
+    """The reason why requorum refuses to act on a verdict, with a hint on how to fix it."""
 
     code: RefusalCode = ""
     text: str = ""
@@ -346,40 +346,43 @@ DoubtCode = Literal[
     "ambiguous",
     "cross-check-disagrees",
 ]
-"""Why a loss is unproven, or has no known bound."""
+"""The reason why a loss is unproven or has no known upper bound."""
 
 DOUBTS: Final[Mapping[DoubtCode, str]] = {
     "no-voter-set": "No WAL or db shows which members vote.",
-    "too-few-wals": "Too few voters' WALs were read to their end to prove that they contain every acknowledged write.",
+    "too-few-wals": "Too few voters' WALs were read to the end to prove that they contain every acknowledged write.",
     "no-wal": "No WAL is left to show what was written after the dbs were saved.",
     "no-disk": "No disk is left to show what was written after the snapshot.",
     "committed-on-other-timeline": "Voters that must have held a committed entry are on another timeline now.",
     "applied-beyond-wals": "A db has applied entries that too few WALs contain.",
-    "commit-beyond-wals": "A WAL records a commit index that no WAL reaches.",
+    "commit-beyond-wals": "A WAL records a commit index that is beyond the end of every WAL.",
     "commit-ahead": "A server log or shutdown record shows a committed entry that no disk has.",
-    "removed-member-ahead": "The db of a removed member has a higher revision than the remaining members reach.",
-    "revision-ahead": "A revision was served that no disk or snapshot reaches.",
-    "forced-member": "A member was started with `--force-new-cluster` and may have dropped or acknowledged writes alone.",
-    "quorum-rolled-back": "A lagging member has writes that the others lost before they continued.",
+    "removed-member-ahead": "The db of a removed member has a higher revision than any remaining member.",
+    "revision-ahead": "The cluster once served a higher revision than any disk or snapshot contains.",
+    "forced-member": (
+        "A member was started with `--force-new-cluster` and may have discarded writes or acknowledged new ones on "
+        "its own."
+    ),
+    "quorum-rolled-back": "A lagging member has writes that the other members lost before they resumed serving.",
     "data-diverged": "Members applied the same WAL with different results.",
-    "restored-alone": "One member was restored from a snapshot that the others do not contain.",
-    "restored-member-joined": "A member ran with the others on restored or copied data.",
-    "other-timeline-unreadable": "The WAL of another timeline or cluster cannot be read to its end.",
-    "data-before-restore": "A leftover directory from before a restore may contain more than the disks.",
-    "db-ahead-of-repair": "A db contains writes that etcd's own repair cut off its WAL.",
-    "db-beyond-wals": "A db without a WAL has other records and goes further than every WAL.",
-    "db-other-incarnation": "A db is, or may be, from another incarnation of the cluster than the WALs.",
+    "restored-alone": "One member was restored from a snapshot whose data the other members lack.",
+    "restored-member-joined": "A member took part in the cluster while running on restored or copied data.",
+    "other-timeline-unreadable": "The WAL of another timeline or cluster cannot be read to the end.",
+    "data-before-restore": "A leftover directory from before a restore may contain writes that the data dirs lack.",
+    "db-ahead-of-repair": "A db contains writes that etcd's automatic repair truncated from the WAL.",
+    "db-beyond-wals": "A db that has no WAL contains different records and is ahead of every WAL.",
+    "db-other-incarnation": "A db and the WALs are, or may be, from different incarnations of the cluster.",
     "db-contradicted": "The source's db contradicts its WAL, its own records or the other members.",
-    "db-altered": "The source's db has a record that its WAL did not write.",
-    "merge-unproven": "Nothing proves that an entry taken from another member's WAL is the missing one.",
+    "db-altered": "The source's db has a record that does not match its WAL.",
+    "merge-unproven": "An entry copied from another member's WAL is not proven to be identical to the missing entry.",
     "snapshot-ahead": "A snapshot is ahead of every disk.",
     "snapshot-unconfirmed": "A snapshot has writes that no db confirms, and a member's disk was emptied or rolled back.",
     "snapshot-other-incarnation": "The snapshot is, or may be, from another incarnation of the cluster.",
     "snapshot-bad-checksum": "The snapshot's checksum is wrong.",
     "snapshot-no-checksum": "The snapshot is a plain copy of a db and may be incomplete.",
-    "not-counted": "The source's disk does not count as one of this cluster's.",
+    "not-counted": "The source's disk is not counted as part of this cluster.",
     "ambiguous": "It is not known which cluster, timeline or data is the right one.",
-    "cross-check-disagrees": "The second loss computation found more than the first.",
+    "cross-check-disagrees": "The independent cross-check found a larger loss than the main computation.",
 }
 
 Doubt = Reason[DoubtCode]
@@ -396,18 +399,20 @@ ExcludedCode = Literal[
     "leftover-ahead",
     "contradicts-quorum",
 ]
-"""Why a WAL does not count toward the proof."""
+"""The reason why a WAL is excluded from the quorum proof."""
 
 EXCLUSIONS: Final[Mapping[ExcludedCode, str]] = {
-    "re-bootstrapped": "The WAL contains only its bootstrap entries while others contain more.",
+    "re-bootstrapped": "The WAL contains only its bootstrap entries, while other WALs contain more.",
     "rejoined": "An initial member's WAL begins in a later term: its disk was emptied and it rejoined.",
     "restored": "The disk was restored from a snapshot while the others were not.",
-    "db-not-from-wal": "The db next to the WAL was not produced by it.",
+    "db-not-from-wal": "The member's db was not produced by this WAL.",
     "copied-disk": "Another disk represents the same member.",
     "unsafe-no-fsync": "The member runs with `unsafe-no-fsync`.",
-    "copy-ahead": "A copy of this member's disk on another member goes further.",
-    "leftover-ahead": "A leftover directory contains more of this WAL.",
-    "contradicts-quorum": "The WAL lacks entries that a quorum must have held, or rules out a vote that a quorum gave.",
+    "copy-ahead": "Another member has a more up-to-date copy of this member's disk.",
+    "leftover-ahead": "A leftover directory contains a longer copy of this WAL.",
+    "contradicts-quorum": (
+        "The WAL lacks entries that a quorum must have stored, or is inconsistent with the result of a leader election."
+    ),
 }
 
 LeftBehindCode = Literal[
@@ -428,7 +433,7 @@ LeftBehindCode = Literal[
     "data-diverged",
     "not-counted",
 ]
-"""Why a member is not started on its own files."""
+"""The reason why a member is not started on its existing files."""
 
 LEFT_BEHIND: Final[Mapping[LeftBehindCode, str]] = {
     "read-only": "The file system is read-only.",
@@ -438,14 +443,14 @@ LEFT_BEHIND: Final[Mapping[LeftBehindCode, str]] = {
     "db-revision-gaps": "The db lacks revisions.",
     "wal-damaged": "The WAL has a damaged record.",
     "db-ahead-of-wal": "The db is ahead of its WAL, so etcd would skip new entries as already applied.",
-    "wal-refused": "etcd would not start from this WAL for another reason.",
-    "index-mismatch": "The db's consistent index is not where its data ends.",
-    "index-drift": "The db lacks writes that it counts as applied (etcd#13766).",
+    "wal-refused": "etcd would refuse to start from this WAL, for a reason that has no code of its own.",
+    "index-mismatch": "The db's consistent index does not match its data.",
+    "index-drift": "The db lacks writes that its consistent index marks as applied (etcd#13766).",
     "copied-disk": "The disk has another member's ID.",
     "member-removed": "The member was removed from the cluster.",
     "db-contradicted": "The db contradicts its WAL, its own records or the other members.",
     "data-diverged": "The member's data differs from the majority's.",
-    "not-counted": "The disk does not count as one of this cluster's.",
+    "not-counted": "The disk is not counted as part of this cluster.",
 }
 
 NoStartCode = Literal[
@@ -465,23 +470,23 @@ NoStartCode = Literal[
     "snapshot-unconfirmed",
     "revision-ahead",
 ]
-"""Why the cluster is not started on its own disks."""
+"""The reason why the cluster cannot be started as is."""
 
 NO_START: Final[Mapping[NoStartCode, str]] = {
     "no-member-fit": "No member can start.",
     "no-voter-set": "No WAL shows which members vote.",
     "no-quorum": "Too few voters can start.",
-    "peer-urls-changed": "The members would look for each other at old addresses.",
+    "peer-urls-changed": "The members would try to reach each other at outdated peer URLs.",
     "newest-wal-unfit": "The member with the most up-to-date WAL cannot start.",
-    "damaged-beyond-end": "A WAL has damaged entries after the point where the others end.",
-    "no-electable-voter": "No member that can start knows that it is a voter.",
+    "damaged-beyond-end": "A WAL has damaged entries beyond the end of the other WALs.",
+    "no-electable-voter": "None of the startable members is a voter according to its own WAL.",
     "learner-ahead": "Only a member that cannot be elected has the newest entries.",
-    "commit-beyond-wals": "An entry was committed that no startable WAL contains.",
+    "commit-beyond-wals": "A committed entry is missing from the WALs of all startable members.",
     "unproven": "It is not proven that the disks contain every acknowledged write.",
     "writes-elsewhere": "Another timeline or a leftover directory contains writes that would be lost.",
     "snapshot-ahead": "A snapshot is ahead of every disk.",
     "snapshot-unconfirmed": "A snapshot has writes that no db confirms, and a member's disk was emptied or rolled back.",
-    "revision-ahead": "A revision was served that no disk or snapshot reaches.",
+    "revision-ahead": "The cluster once served a higher revision than any disk or snapshot contains.",
 }
 
 RuleCode = Literal[
@@ -521,4 +526,4 @@ RuleCode = Literal[
     "start-cross-check-failed",
     "rebuild-cross-check-failed",
 ]
-"""A row of the rule table, which also holds its meaning (:data:`requorum.verdict.rules.RULES`)."""
+"""The code of a rule. :data:`requorum.verdict.rules.RULES` describes each rule."""

@@ -1,4 +1,4 @@
-"""From a survey to a verdict."""
+"""Derive a verdict from a survey."""
 
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
@@ -42,17 +42,17 @@ from requorum.verdict.timeline_choice import (
 )
 
 _STRAYS = (
-    "the only disks that hold data do not count as this cluster's (the findings say why): only you can tell whether to go on "
-    "from one of them"
+    "none of the disks with data is counted as part of this cluster (see the findings); you must decide "
+    "whether to rebuild from one of them"
 )
-_DIVERGE = "the logs tell several histories under one name, and each holds what the others lack: only you can tell which to keep"
+_DIVERGE = "the WALs have diverged, and each timeline has writes that the others lack; you must choose which to keep"
 _WITHOUT_PROOF = ("snapshot", "moved", "no db")
-"""Open questions that the WALs' proof says nothing about."""
+"""The values of ``Facts.histories`` for which the quorum proof is irrelevant and is not shown."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class _Observed:
-    """The facts for the rule table. Each one that can make a verdict undecided comes with its explanation."""
+    """The inputs to the rule table, with an explanation for each one that can make the verdict undecided."""
 
     clusters: Reason[Clusters] | None
     alive: LiveState
@@ -66,7 +66,7 @@ class _Observed:
 
     @property
     def facts(self) -> Facts:
-        """The same without the explanations."""
+        """The inputs to the rule table, without their explanations."""
         return Facts(
             clusters=self.clusters.code if self.clusters else "one",
             alive=self.alive.alive,
@@ -81,25 +81,25 @@ class _Observed:
 
 
 def decide(survey: Survey) -> Verdict:
-    """The verdict on a survey, by the table of rules. Pure: the same survey gives the same verdict."""
-    clusters = cluster_views(survey)
-    torn: tuple[Finding, ...] = ()
-    if len(clusters) == 1:
-        survey, torn = taken_off(survey, clusters[0])
-        clusters = cluster_views(survey) if torn else clusters
-    cases = [case_of(survey, electorate) for electorate in clusters]
+    """Return the verdict for a survey. The result depends only on ``survey``."""
+    views = cluster_views(survey)
+    torn_tails: tuple[Finding, ...] = ()
+    if len(views) == 1:
+        survey, torn_tails = taken_off(survey, views[0])
+        views = cluster_views(survey) if torn_tails else views
+    cases = [case_of(survey, view) for view in views]
     case, choice = chosen(survey, cases)
     cluster = case.cluster
-    seen = _observe(survey, case, cases, choice)
-    rule = rule_for(seen.facts)
-    found = basis(case.newest, cluster)
-    if found is not None and not found.unproven and (ahead := _ahead_of_disks(case)):
-        found = replace(found, unproven=ahead.text, unproven_code=ahead.code)
-    from_source = seen.sources and rule.outcome in (model.REBUILD, model.UNDECIDED)
-    set_aside = rolled_back.not_in(survey, seen.sources[0] if from_source else None)
-    summary, proof = _told(rule, seen, survey, cluster, found, rolled_back.exception(set_aside))
-    refusal, rebuild = refusals(survey, cluster, rule.outcome)
-    audited = seen.disagreement and rule.outcome == model.UNDECIDED
+    observed = _observe(survey, case, cases, choice)
+    rule = rule_for(observed.facts)
+    quorum_proof = basis(case.newest, cluster)
+    if quorum_proof is not None and not quorum_proof.unproven and (ahead := _ahead_of_disks(case)):
+        quorum_proof = replace(quorum_proof, unproven=ahead.text, unproven_code=ahead.code)
+    from_source = observed.sources and rule.outcome in (model.REBUILD, model.UNDECIDED)
+    set_aside = rolled_back.not_in(survey, observed.sources[0] if from_source else None)
+    summary, proof = _told(rule, observed, survey, cluster, quorum_proof, rolled_back.exception(set_aside))
+    refusal, rebuild_refusal = refusals(survey, cluster, rule.outcome)
+    cross_check_failed = observed.disagreement and rule.outcome == model.UNDECIDED
     return Verdict(
         kind=rule.outcome,
         cluster=cluster_name(survey.cluster, cluster.cluster_id),
@@ -109,60 +109,60 @@ def decide(survey: Survey) -> Verdict:
         proof=proof,
         findings=(
             *cluster.findings,
-            *torn,
+            *torn_tails,
             *case.findings,
-            *seen.alive.findings,
+            *observed.alive.findings,
             *member_findings(survey, cluster),
         ),
-        start=seen.start if rule.outcome == model.START_AS_IS else None,
-        sources=_as_audited(survey, cluster, cases, seen) if audited else seen.sources,
+        start=observed.start if rule.outcome == model.START_AS_IS else None,
+        sources=_as_audited(survey, cluster, cases, observed) if cross_check_failed else observed.sources,
         unsurveyed=cluster.unsurveyed,
         refusal=refusal.text,
         refusal_hint=refusal.hint,
         refusal_code=refusal.code,
-        rebuild_refusal=rebuild.text,
-        rebuild_hint=rebuild.hint,
-        rebuild_refusal_code=rebuild.code,
-        basis=found,
+        rebuild_refusal=rebuild_refusal.text,
+        rebuild_hint=rebuild_refusal.hint,
+        rebuild_refusal_code=rebuild_refusal.code,
+        basis=quorum_proof,
         differences=cluster.differences,
         tie=cluster.tie,
         rule=rule.letter,
         rule_code=rule.code,
-        no_start_code=seen.no_start.code if seen.no_start and rule.outcome == model.REBUILD else "",
-        startable=startable(seen.alive, survey, cluster) if rule.outcome == model.REPLACE_MEMBERS else (),
+        no_start_code=observed.no_start.code if observed.no_start and rule.outcome == model.REBUILD else "",
+        startable=startable(observed.alive, survey, cluster) if rule.outcome == model.REPLACE_MEMBERS else (),
         rolled_back_writes=set_aside,
     )
 
 
 def _observe(survey: Survey, case: Case, cases: Sequence[Case], choice: Histories) -> _Observed:
-    """Work out every fact of the rule table for the chosen timeline."""
+    """Compute the inputs to the rule table for the chosen timeline."""
     cluster = case.cluster
-    alive = living(survey, cluster, _snapshots_ahead(case))
+    live = living(survey, cluster, _snapshots_ahead(case))
     start, no_start = start_as_is(survey, cluster, case.newest)
     if start is not None and (ahead := _ahead_of_disks(case)):
         start, no_start = None, ahead
     question = open_question(survey, case, cases, can_start=start is not None)
     if question is None and choice == "open":
         question = Reason("open", _DIVERGE)
-    strays = () if alive.led else uncounted_sources(survey, cases)
+    uncounted = () if live.led else uncounted_sources(survey, cases)
     clusters = cluster.ambiguous
-    if clusters is None and not cluster.tie and strays and not any(other.sources for other in cases):
+    if clusters is None and not cluster.tie and uncounted and not any(other.sources for other in cases):
         clusters = Reason("uncounted", _STRAYS)
-    tie = cluster.tie and f"the members' data differs, and none has a majority: {cluster.tie}"
+    tie = cluster.tie and f"the members' data differs, and no version has a majority: {cluster.tie}"
     ambiguous = text_of(cluster.ambiguous) or tie
     if ambiguous or ((clusters or question) and len(cases) > 1):
         sources = all_sources(cases, ambiguous or nothing_left(case, cases))
     else:
-        sources = case.sources or strays
+        sources = case.sources or uncounted
     if clusters or question:
-        sources = _with_strays(sources, strays)
+        sources = _with_strays(sources, uncounted)
     if start is not None:
         disagreement = audit_start(survey, start)
     else:
         disagreement = audit_source(survey, sources[0], cluster.cluster_id) if sources else ""
     return _Observed(
         clusters=clusters,
-        alive=alive,
+        alive=live,
         tie=tie,
         histories=question or Reason(choice, ""),
         start=start,
@@ -174,7 +174,7 @@ def _observe(survey: Survey, case: Case, cases: Sequence[Case], choice: Historie
 
 
 def _ahead_of_disks(case: Case) -> Reason[Literal["snapshot-ahead", "revision-ahead", "snapshot-unconfirmed"]] | None:
-    """Return the first finding that a snapshot or a served revision shows writes that the disks lack, or may lack."""
+    """Return the first evidence, from a snapshot or a served revision, that the disks lack or may lack writes."""
     for finding in case.findings:
         if finding.code == "snapshot-ahead" or finding.code == "revision-ahead":
             return Reason(finding.code, f"{finding.subject}: {finding.text}")
@@ -185,77 +185,97 @@ def _ahead_of_disks(case: Case) -> Reason[Literal["snapshot-ahead", "revision-ah
 
 
 def _snapshots_ahead(case: Case) -> list[Source]:
-    """Return the snapshots of this timeline at the paths where one is ahead of every disk."""
+    """Return the snapshot sources whose path has a ``snapshot-ahead`` finding, excluding last-resort sources."""
     paths = {finding.subject for finding in case.findings if finding.code == "snapshot-ahead"}
-    return [one for one in case.sources if one.kind == model.SNAPSHOT and one.db in paths and not one.last_resort]
+    return [
+        source
+        for source in case.sources
+        if source.kind == model.SNAPSHOT and source.db in paths and not source.last_resort
+    ]
 
 
-def _with_strays(sources: tuple[Source, ...], strays: Sequence[Source]) -> tuple[Source, ...]:
-    """Append the dbs that do not count, unless a source already uses them."""
+def _with_strays(sources: tuple[Source, ...], uncounted: Sequence[Source]) -> tuple[Source, ...]:
+    """Append the sources from uncounted disks, skipping members whose db is already used by a source."""
     listed = {source.member for source in sources if source.db}
-    return (*sources, *(source for source in strays if source.member not in listed))
+    return (*sources, *(source for source in uncounted if source.member not in listed))
 
 
-def _as_audited(survey: Survey, cluster: ClusterView, cases: Sequence[Case], seen: _Observed) -> tuple[Source, ...]:
-    """Return the sources marked as unproven, with the writes that only the second loss computation found."""
-    more = missed(survey, seen.sources[0], cluster.cluster_id) if seen.sources else 0
-    out = []
-    for source in seen.sources:
+def _as_audited(survey: Survey, cluster: ClusterView, cases: Sequence[Case], observed: _Observed) -> tuple[Source, ...]:
+    """Return the sources with each loss marked unproven and increased by the extra writes that the cross-check found."""
+    extra_writes = missed(survey, observed.sources[0], cluster.cluster_id) if observed.sources else 0
+    adjusted = []
+    for source in observed.sources:
         loss = source.loss
         if loss.known:
-            loss = loss.doubted(Reason("cross-check-disagrees", seen.disagreement))
-        if loss.known and more:
-            why = f"computed a second time: {more} writes more, which other disks hold"
-            loss = replace(loss, at_most=loss.at_most + more, exact=False, why=(*loss.why, why))
-        out.append(replace(source, loss=loss))
-    return _with_strays(tuple(out), () if seen.alive.led else uncounted_sources(survey, cases))
+            loss = loss.doubted(Reason("cross-check-disagrees", observed.disagreement))
+        if loss.known and extra_writes:
+            reason = f"the cross-check found {extra_writes} more lost writes on other disks"
+            loss = replace(loss, at_most=loss.at_most + extra_writes, exact=False, why=(*loss.why, reason))
+        adjusted.append(replace(source, loss=loss))
+    return _with_strays(tuple(adjusted), () if observed.alive.led else uncounted_sources(survey, cases))
 
 
 def _unread(survey: Survey) -> Reason[Read] | None:
-    """Return which dbs could not be read: a disk that nobody could look at is not empty."""
+    """Return a reason listing the inaccessible dbs, or None if there are none. Such dbs may still contain data."""
     unread = [
         f"{member.name}'s db: {member.db.unknown}"
         for member in survey.members
         if isinstance(member.db, Unknown) and not_seen(survey, member)
     ]
-    text = f"nothing that was read can be used, but not everything could be read: {'; '.join(unread)}"
+    text = f"no usable data was found, but some files could not be read: {'; '.join(unread)}"
     return Reason("not disks", text) if unread else None
 
 
 def _told(
-    rule: Rule, seen: _Observed, survey: Survey, cluster: ClusterView, found: QuorumProof | None, exception: str
+    rule: Rule,
+    observed: _Observed,
+    survey: Survey,
+    cluster: ClusterView,
+    quorum_proof: QuorumProof | None,
+    loss_caveat: str,
 ) -> tuple[str, tuple[str, ...]]:
-    """Return the summary and the proof for the row that decided. ``exception`` is appended to a statement of loss."""
+    """Return the summary and the proof lines for the matching rule.
+
+    ``loss_caveat`` is appended to each statement of the loss.
+    """
     if rule.letter == "H":
-        return seen.histories.text, () if seen.histories.code in _WITHOUT_PROOF else read_proof(found)
-    if rule.outcome == model.START_AS_IS and (start := seen.start):
-        aside = [
+        return observed.histories.text, () if observed.histories.code in _WITHOUT_PROOF else read_proof(quorum_proof)
+    if rule.outcome == model.START_AS_IS and (start := observed.start):
+        renamed_dirs = [
             name for member in survey.members if member.name in start.members and (name := leftovers.renamed(member))
         ]
-        first = f"; first rename {', '.join(aside)} to member" if aside else ""
-        return start_summary(start, found, exception) + first, (*read_proof(found), *start_proof(start, found))
+        rename_hint = f"; first rename {', '.join(renamed_dirs)} to 'member'" if renamed_dirs else ""
+        return start_summary(start, quorum_proof, loss_caveat) + rename_hint, (
+            *read_proof(quorum_proof),
+            *start_proof(start, quorum_proof),
+        )
     if rule.outcome == model.REBUILD:
-        best = seen.sources[0]
-        proof = (f"not started as is: {seen.no_start}", *read_proof(found), *source_proof(best, exception))
-        return f"rebuild from {best.id}: {loss_text(best.loss)}{exception}", proof
+        best = observed.sources[0]
+        proof = (
+            f"cannot start as is: {observed.no_start}",
+            *read_proof(quorum_proof),
+            *source_proof(best, loss_caveat),
+        )
+        return f"rebuild from {best.id}: {loss_text(best.loss)}{loss_caveat}", proof
     if rule.outcome == model.REPLACE_MEMBERS:
-        return in_its_place(seen.alive, survey, cluster), ()
-    alive, led = seen.alive, [member.name for member in seen.alive.led]
-    maybe = "possibly " if alive.conflict == "disk may be ahead" else ""
-    twice = (
-        f"the loss was computed twice, and the two do not agree: {seen.disagreement}; only you can tell what to keep"
+        return in_its_place(observed.alive, survey, cluster), ()
+    live, serving = observed.alive, [member.name for member in observed.alive.led]
+    disagreement = (
+        f"the two independent loss computations disagree: {observed.disagreement}; you must choose which data to keep"
     )
+    trust = "may be missing data" if live.conflict == "disk may be ahead" else "cannot be trusted"
     return {
-        "A": text_of(seen.clusters),
-        "B": f"{maybe}a false quorum: {alive.text}; {alive.way}",
-        "C": f"not healthy: {alive.text}; {alive.way}",
-        "D": f"all {len(led)} members serve and have a leader"
-        if len(led) > 1
-        else "the only member serves and has a leader",
-        "F": f"{who_leads(led)}, and what lives is not stopped by itself: requorum fence, if it must be",
-        "G": seen.tie,
+        "A": text_of(observed.clusters),
+        "B": f"the live cluster {trust}: {live.text}; {live.way}",
+        "C": f"not healthy: {live.text}; {live.way}",
+        "D": f"all {len(serving)} members are serving and have a leader"
+        if len(serving) > 1
+        else "the only member is serving and has a leader",
+        "F": f"{who_leads(serving)}, and requorum does not stop a running cluster on its own; if it must be stopped, run "
+        "`requorum fence`",
+        "G": observed.tie,
         "K": leftovers.NOTHING,
-        "L": text_of(seen.unread),
-        "M": twice,
-        "N": twice,
+        "L": text_of(observed.unread),
+        "M": disagreement,
+        "N": disagreement,
     }[rule.letter], ()

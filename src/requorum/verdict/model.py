@@ -1,4 +1,4 @@
-"""What a verdict is made of: frozen, versioned, serialisable."""
+"""The immutable, serializable types that make up a verdict."""
 
 from dataclasses import dataclass, replace
 from typing import Final, Literal
@@ -32,9 +32,12 @@ SNAPSHOT = "snapshot"
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Finding:
-    """Something that the operator should know about a member or a file. ``level``: info, warning or danger. A warning
-    that may stand for long has a ``name``, by which an inventory accepts it. ``code`` says what it is about;
-    ``text`` is for people only."""
+    """An observation about the cluster, a host, a member or a file that the operator should know.
+
+    - ``text``: the human-readable message. Program logic uses ``code`` instead.
+    - ``name``: the name under which an inventory can accept a long-lived warning, if any.
+    - ``code``: the stable identifier of the type of finding.
+    """
 
     level: Level
     subject: str
@@ -45,12 +48,14 @@ class Finding:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Loss:
-    """The writes that a choice loses out of those that the surveyed disks still show.
+    """The number of writes that a recovery would lose, out of those visible on the surveyed disks.
 
-    ``at_most`` is -1 when not even a bound can be given, and ``why`` says why; it is the exact number when ``exact``.
-    ``unproven`` says why there may have been acknowledged writes that no surveyed disk shows; empty when a majority of
-    the voters' logs was read to the end, which proves that there were none. ``unproven_code`` is the code of that reason, and
-    ``unknown_code`` the code of the reason why there is no bound.
+    - ``at_most``: an upper bound, or -1 if none is known. It is the exact count if ``exact`` is true.
+    - ``why``: the explanations for the number, or for the lack of a bound.
+    - ``unproven``: why there may be acknowledged writes that no surveyed disk shows. Empty if that was ruled out by
+      reading a majority of the voters' WALs to the end.
+    - ``unproven_code``: the code for ``unproven``.
+    - ``unknown_code``: the code of the reason why there is no bound.
     """
 
     at_most: int
@@ -62,35 +67,41 @@ class Loss:
 
     @staticmethod
     def unknown(doubt: Doubt) -> "Loss":
-        """Return a loss that has no bound and no proof, for one reason."""
+        """Return an unproven loss with no upper bound, with ``doubt`` as the reason."""
         return Loss(at_most=0, exact=False, why=(), unproven="").unbounded(doubt)
 
     def doubted(self, doubt: Doubt | None) -> "Loss":
-        """Return this loss marked as unproven. An earlier reason is kept."""
+        """Return a copy marked as unproven because of ``doubt``.
+
+        The loss is returned unchanged if it is already unproven or ``doubt`` is None.
+        """
         if doubt is None or self.unproven:
             return self
         return replace(self, unproven=doubt.text, unproven_code=doubt.code)
 
     def unbounded(self, doubt: Doubt) -> "Loss":
-        """Return this loss without its bound, with ``doubt`` as the first reason."""
+        """Return an unproven copy with no upper bound, with ``doubt`` as the first reason."""
         return replace(
             self.doubted(doubt), at_most=-1, exact=False, why=(doubt.text, *self.why), unknown_code=doubt.code
         )
 
     @property
     def proven_none(self) -> bool:
-        """No acknowledged write is lost, and that is proven."""
+        """Whether it is proven that no acknowledged write is lost."""
         return self.at_most == 0 and not self.unproven
 
     @property
     def known(self) -> bool:
-        """Whether there is a bound."""
+        """Whether the loss has a known upper bound."""
         return self.at_most >= 0
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RolledBackWrites:
-    """Writes that the rollback of ``run`` set aside, and that a :class:`Loss` does not count. ``writes`` is -1 if unknown."""
+    """Writes that were set aside when ``run`` was rolled back.
+
+    They are not included in any :class:`Loss`. ``writes`` is their number, or -1 if it is unknown.
+    """
 
     run: str
     writes: int
@@ -98,13 +109,16 @@ class RolledBackWrites:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Source:
-    """Something that the cluster can be rebuilt from.
+    """Data from which the cluster can be rebuilt.
 
-    ``revision`` is what the store must stand at once it is opened; ``from_index`` to ``to_index`` are the log entries
-    that are replayed onto the db (none when they are equal): those of ``wal_dir``, or of a merged log's ``pieces``. A
-    merged log that needs no db has none. ``bump`` is what to add to the revision at the restore, 0
-    for nothing. ``revision_exact``: it is a prediction that must come true, not a bound. ``last_resort``: something that can
-    be checked contradicts it.
+    - ``id``: the value to pass to ``--source``.
+    - ``kind``: "own log" (a db plus its own WAL), "merged log" (a merged WAL), "bare db" (a db alone) or "snapshot".
+    - ``db``: the path of the db. Empty for a merged WAL that is replayed onto an empty store.
+    - ``from_index``, ``to_index``: the entries after ``from_index`` up to ``to_index`` are replayed onto the db. They
+      are read from ``wal_dir``, or from ``pieces`` for a merged WAL.
+    - ``revision``: the predicted revision of the result. It is an upper bound unless ``revision_exact`` is true.
+    - ``bump``: the amount to add to the revision during the restore.
+    - ``last_resort``: whether other evidence contradicts this source.
     """
 
     id: str
@@ -129,9 +143,14 @@ class Source:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class WalSummary:
-    """One member's log as a witness: read to (term, index), ``to_end`` unless its end is damaged or missing, and which
-    entries of it cannot be read. It holds the same as the log that is followed up to entry ``agrees_to`` (0: nothing shows
-    that). ``excluded`` says why it does not count in the proof, and ``excluded_code`` is the code of that reason."""
+    """The contribution of one member's WAL to the quorum proof.
+
+    - ``term``, ``index``: the last entry that was read.
+    - ``to_end``: false if the end of the WAL is damaged or missing.
+    - ``unreadable``: the entries that cannot be read.
+    - ``agrees_to``: the index up to which this WAL is known to match the most up-to-date WAL, or 0.
+    - ``excluded``, ``excluded_code``: why this WAL does not count toward the proof. Empty if it counts.
+    """
 
     member: str
     votes: bool
@@ -146,15 +165,22 @@ class WalSummary:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class QuorumProof:
-    """Why the log of ``follows``, the highest, holds every acknowledged write: or why that is not proven (``unproven``).
+    """The proof that the most up-to-date WAL contains every acknowledged write, or the reason why the proof fails.
 
-    An acknowledged write is in the logs of a majority of voters, so in one of any ``needed`` logs that were read to their
-    end; the highest of them holds all, by raft's election rule. ``committed`` is the highest entry that some disk shows to
-    be committed; at most ``may_surface`` writes behind it were perhaps never acknowledged, and come back all the same.
-    ``suspects`` are members whose disks refute the assumption. ``apart``: why some disk may hold acknowledged writes that no
-    choice keeps, so that nobody knows what is lost; empty where none does. ``elsewhere``: what other histories hold, and
-    what members took as another cluster's, at most ``lost_elsewhere`` writes: no choice keeps both. ``unproven_code`` and
-    ``apart_code`` are the codes of those two reasons.
+    An acknowledged write is in the WALs of a majority of the voters, so any ``needed`` complete WALs include it. By
+    raft's election rule, the most up-to-date of them contains all such writes.
+
+    - ``follows``: the member with the most up-to-date WAL.
+    - ``read``: the number of voters whose WAL was read to the end.
+    - ``witnesses``: a summary of each WAL.
+    - ``unproven``, ``unproven_code``: why the proof fails. Empty if it holds.
+    - ``committed``: the highest index that any disk records as committed.
+    - ``may_surface``: the maximum number of later writes that are recovered but may never have been acknowledged.
+    - ``suspects``: the members whose disks contradict ``assumption``.
+    - ``apart``, ``apart_code``: why a disk may have acknowledged writes that no source preserves, which makes the loss
+      unknown. Empty if there is no such disk.
+    - ``elsewhere``: descriptions of writes on other timelines or in other clusters, which cannot be kept together with
+      this timeline. ``lost_elsewhere`` is an upper bound on their number.
     """
 
     follows: str
@@ -176,7 +202,10 @@ class QuorumProof:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class LeftBehind:
-    """A member that is not started, and why. ``damaged``: its files are, so nothing is to be decided about it."""
+    """A member that is excluded from a start as is, with the reason.
+
+    ``damaged`` is true if the member's own files are damaged, in which case the operator has nothing to decide.
+    """
 
     member: str
     why: str
@@ -186,13 +215,15 @@ class LeftBehind:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class StartAsIs:
-    """Which members start on their own disks; the others stay fenced until they are replaced.
+    """The members to start on their existing data, and their start order.
 
-    ``first`` are started before the rest: a bare majority with the holder of the highest log in it, so that nobody with
-    a lower one can be elected. ``revision`` is the least at which the cluster must stand afterwards.
-
-    ``spares`` can take the place of one of the first, best log first, as long as one of ``highest`` is among them: those hold
-    the highest log. Both are empty while the voters are being changed.
+    - ``first``: the members to start first. They are a minimal majority that includes the most up-to-date WAL, so a
+      member with an older WAL cannot be elected.
+    - ``left_behind``: the members that stay fenced until they are replaced.
+    - ``revision``: the minimum revision that the cluster must have after the start.
+    - ``spares``: substitutes for members of ``first``, most up-to-date first. Empty during a membership change.
+    - ``highest``: the members with the most up-to-date WAL. After a substitution, the first group must still include
+      one of them. Empty during a membership change.
     """
 
     members: tuple[str, ...]
@@ -205,19 +236,24 @@ class StartAsIs:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Verdict:
-    """The decision. ``cluster`` is the name to confirm: the inventory's and the first 8 digits of the cluster id.
+    """The decision on how to recover a cluster, with the supporting evidence.
 
-    ``sources`` are ranked, best first. ``start`` is there when ``kind`` is "start as is". ``refusal`` says why nothing
-    may be done although there is something to do it with, ``refusal_hint`` what to change; ``rebuild_refusal`` and
-    ``rebuild_hint`` are the same for a rebuild, where a start as is may be done. ``refusal_code`` and
-    ``rebuild_refusal_code`` are their stable codes.
-    ``unsurveyed`` are voters of which nothing was read.
-    ``basis`` is the proof, where there is a log. ``differences`` are points of their history at which members do not
-    hold the same; ``tie`` says that none of them has a majority: then only the operator can tell who is right. ``rule``: the
-    letter of the table row that decided (:mod:`requorum.verdict.rules`). Related rows share a letter; ``rule_code`` identifies
-    the row. ``no_start_code`` says why a rebuild is needed instead of a start as is. ``startable`` are the stopped
-    members with sound disks that can simply be started while a quorum is running. ``rolled_back_writes`` stay out of service
-    after the start or a rebuild from the best source, in addition to its loss.
+    - ``cluster``: the name to type as confirmation (the inventory's name plus the first 8 digits of the cluster ID).
+    - ``probable``: whether the verdict is based on a quick survey.
+    - ``start``: the members to start. Set only if ``kind`` is "start as is".
+    - ``sources``: the rebuild sources, best first.
+    - ``unsurveyed``: the voters for which nothing was read.
+    - ``refusal``, ``refusal_hint``, ``refusal_code``: why requorum refuses to act on the verdict, and how to fix that.
+    - ``rebuild_refusal``, ``rebuild_hint``, ``rebuild_refusal_code``: why a rebuild is refused, even if a start as is
+      would be allowed.
+    - ``basis``: the quorum proof, or None if there is no WAL.
+    - ``differences``: the comparisons in which the members' data differs.
+    - ``tie``: a difference in which no version has a majority, so that the operator must choose.
+    - ``rule``, ``rule_code``: the letter and the unique code of the matching rule in :mod:`requorum.verdict.rules`.
+    - ``no_start_code``: why a rebuild is needed instead of a start as is.
+    - ``startable``: the stopped members with intact disks that can rejoin the running quorum.
+    - ``rolled_back_writes``: writes set aside by a rollback that the recommended recovery does not restore. They are
+      in addition to its loss.
     """
 
     schema: Literal["requorum/Verdict/v1"] = "requorum/Verdict/v1"
@@ -248,5 +284,5 @@ class Verdict:
 
     @property
     def source(self) -> Source | None:
-        """The best source."""
+        """The best source, or None if there are no sources."""
         return self.sources[0] if self.sources else None

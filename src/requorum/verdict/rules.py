@@ -1,8 +1,7 @@
-"""The decision as a table: one row for each case, and exactly one row for any combination of facts.
+"""The rule table that maps facts about a cluster to a verdict.
 
-The decision that can lose data is readable here, and nowhere else. A row's code identifies it. Related rows share
-a letter, which reports have printed since the first release.
-``ANY`` stands for every value of a fact.
+Exactly one rule matches any combination of facts, so the decision that can lose data can be reviewed in one place.
+Each rule has a unique code. Related rules share a letter, which appears in reports and must stay stable.
 """
 
 from dataclasses import dataclass, fields
@@ -44,14 +43,17 @@ Read = Literal["all", "not disks", "not set aside", "not leftovers"]
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Facts:
-    """What the decision depends on.
+    """The inputs to the rule table.
 
-    ``clusters``: the disks are of one cluster, or why it is not known which is meant. ``alive``: how many members answer with a
-    leader: none, too few for a quorum (led), a quorum, or all. ``conflict``: what contradicts the running members. ``data``:
-    members that applied one log agree or a majority settles it (same), or nobody can tell (tie). ``histories``: there is one
-    timeline, one of several can be chosen (decided), or why the operator must choose. ``start``: whether the cluster can start
-    on its disks. ``sources``: whether there is anything to rebuild from. ``audit``: whether the second loss computation agrees
-    with the first. ``read``: everything was read, or what was not.
+    - ``clusters``: "one" if the disks identify a single cluster, or else the reason why they do not.
+    - ``alive``: how many members report a leader. "led" means some, but fewer than a quorum.
+    - ``conflict``: the evidence that contradicts the running members, or "none".
+    - ``data``: "same" if the members that applied the same WAL agree or have a majority, or else "tie".
+    - ``histories``: "one" timeline, "decided" if one of several can be chosen, or else why the operator must choose.
+    - ``start``: whether the cluster can start as is.
+    - ``sources``: whether there is a source to rebuild from.
+    - ``audit``: whether the cross-check agrees with the computed loss.
+    - ``read``: "all" if every file was read, or else the kind of data that was not.
     """
 
     clusters: Clusters
@@ -67,7 +69,10 @@ class Facts:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Rule:
-    """A row: the facts that it is for (several values of one fact are separated by ``|``), the outcome, and why."""
+    """One row of the rule table: the facts that it matches, its outcome and its reason.
+
+    Each fact field lists the matching values, separated by ``|``. ``ANY`` matches every value.
+    """
 
     letter: str
     code: RuleCode
@@ -84,7 +89,7 @@ class Rule:
     read: str = ANY
 
     def fits(self, facts: Facts) -> bool:
-        """Whether the row is for these facts."""
+        """Return whether this rule matches ``facts``."""
         return all(
             getattr(self, field.name) == ANY or getattr(facts, field.name) in getattr(self, field.name).split("|")
             for field in fields(facts)
@@ -105,8 +110,8 @@ RULES = (
         letter="A",
         code="minority-cluster-ahead",
         outcome=model.UNDECIDED,
-        why="most disks belong to one cluster, but a disk of another cluster of these members may have a higher "
-        "revision",
+        why="most disks belong to one cluster, but a disk from another cluster with the same members may have "
+        "a higher revision",
         clusters="minority ahead",
     ),
     Rule(
@@ -120,14 +125,14 @@ RULES = (
         letter="A",
         code="only-uncounted-disks",
         outcome=model.UNDECIDED,
-        why="the only disks with usable data do not count as this cluster's",
+        why="none of the disks with usable data is counted as part of this cluster",
         clusters="uncounted",
     ),
     Rule(
         letter="B",
         code="other-cluster-running",
         outcome=model.UNDECIDED,
-        why="the running members belong to another cluster than most disks",
+        why="the running members belong to a different cluster than most of the disks",
         clusters="one",
         alive=_LIVES,
         conflict="other cluster",
@@ -136,7 +141,7 @@ RULES = (
         letter="B",
         code="running-on-shared-disk",
         outcome=model.UNDECIDED,
-        why="a member runs on another member's disk",
+        why="a member is running on another member's disk",
         clusters="one",
         alive=_LIVES,
         conflict="shared disk",
@@ -145,7 +150,8 @@ RULES = (
         letter="B",
         code="disk-ahead-of-live",
         outcome=model.UNDECIDED,
-        why="a stopped disk has committed writes that the running cluster lacks: replacing that member would lose them",
+        why="a stopped member has committed writes that the live cluster lacks, so replacing that member would "
+        "lose them",
         clusters="one",
         alive=_LIVES,
         conflict="disk ahead",
@@ -154,8 +160,8 @@ RULES = (
         letter="B",
         code="disk-may-be-ahead-of-live",
         outcome=model.UNDECIDED,
-        why="a stopped disk records a higher index or revision than the running cluster, and nothing confirms or "
-        "rules out that it is ahead",
+        why="a stopped member records a higher index or revision than the live cluster, but the evidence that "
+        "it is ahead is inconclusive",
         clusters="one",
         alive=_LIVES,
         conflict="disk may be ahead",
@@ -164,8 +170,8 @@ RULES = (
         letter="B",
         code="live-cluster-forced",
         outcome=model.UNDECIDED,
-        why="the running cluster may have been forced out of a larger one, whose other disks may have writes that it "
-        "lacks",
+        why="the live cluster may have been split off with --force-new-cluster, and may lack writes that the "
+        "other members have",
         clusters="one",
         alive=_LIVES,
         conflict="forced",
@@ -174,7 +180,7 @@ RULES = (
         letter="B",
         code="snapshot-ahead-of-live",
         outcome=model.UNDECIDED,
-        why="a snapshot is ahead of the running cluster",
+        why="a snapshot is ahead of the live cluster",
         clusters="one",
         alive=_LIVES,
         conflict="snapshot ahead",
@@ -183,7 +189,7 @@ RULES = (
         letter="B",
         code="seen-revision-ahead-of-live",
         outcome=model.UNDECIDED,
-        why="a revision was served that the running cluster has not reached",
+        why="clients have seen a higher revision than the live cluster has",
         clusters="one",
         alive=_LIVES,
         conflict="revision ahead",
@@ -201,7 +207,7 @@ RULES = (
         letter="C",
         code="live-data-differs",
         outcome=model.UNDECIDED,
-        why="members serve with different data: whatever is done next makes one of them right",
+        why="members are serving different data, and any repair keeps only one version",
         clusters="one",
         alive=_LIVES,
         conflict="different data",
@@ -210,7 +216,7 @@ RULES = (
         letter="C",
         code="two-clusters-running",
         outcome=model.UNDECIDED,
-        why="members run as two clusters, and clients may write to either",
+        why="the members are running as two clusters, and clients may write to either",
         clusters="one",
         alive=_LIVES,
         conflict="two clusters",
@@ -219,7 +225,7 @@ RULES = (
         letter="D",
         code="healthy",
         outcome=model.HEALTHY,
-        why="every member answers with a leader, and nothing contradicts them",
+        why="every member reports a leader, and no conflicting data was found",
         clusters="one",
         alive="all",
         conflict="none",
@@ -228,7 +234,8 @@ RULES = (
         letter="E",
         code="quorum-running",
         outcome=model.REPLACE_MEMBERS,
-        why="a quorum serves, and no stopped disk proves more than it has: a restore would throw away what it holds",
+        why="the cluster has quorum, and no stopped member is known to be ahead of it; a restore would discard "
+        "live data",
         clusters="one",
         alive="quorum",
         conflict="none",
@@ -237,8 +244,8 @@ RULES = (
         letter="F",
         code="leader-without-quorum",
         outcome=model.UNDECIDED,
-        why="a member answers with a leader, although too few are seen for a quorum: what lives is never stopped by a"
-        " count",
+        why="too few members responded for a quorum, but at least one reports a leader, so the cluster may "
+        "still be running",
         clusters="one",
         alive="led",
         conflict="none",
@@ -247,7 +254,7 @@ RULES = (
         letter="G",
         code="data-tie",
         outcome=model.UNDECIDED,
-        why="members that went through one log hold different data, and none has a majority",
+        why="members that applied the same WAL have different data, and no version has a majority",
         clusters="one",
         alive="none",
         data="tie",
@@ -256,8 +263,8 @@ RULES = (
         letter="H",
         code="given-snapshot-unverified",
         outcome=model.UNDECIDED,
-        why="a snapshot that you gave is ahead of the disks, but has a wrong checksum or may be from another "
-        "incarnation of the cluster",
+        why="a snapshot that you supplied is ahead of the disks, but has a wrong checksum or may be from "
+        "another incarnation of the cluster",
         clusters="one",
         alive="none",
         data="same",
@@ -267,7 +274,7 @@ RULES = (
         letter="H",
         code="restored-on-one-member",
         outcome=model.UNDECIDED,
-        why="one member was restored from a snapshot that the others do not contain",
+        why="one member was restored from a snapshot whose data the other members lack",
         clusters="one",
         alive="none",
         data="same",
@@ -277,7 +284,7 @@ RULES = (
         letter="H",
         code="lagging-disk-diverged",
         outcome=model.UNDECIDED,
-        why="a disk that seems to lag has writes that the others lack",
+        why="a member that appears to be lagging has writes that the other members lack",
         clusters="one",
         alive="none",
         data="same",
@@ -287,8 +294,8 @@ RULES = (
         letter="H",
         code="db-other-incarnation",
         outcome=model.UNDECIDED,
-        why="a db is from another incarnation of the cluster than the WALs, and each may have writes that the other "
-        "lacks",
+        why="a db and the WALs are from different incarnations of the cluster, and each may have writes that "
+        "the other lacks",
         clusters="one",
         alive="none",
         data="same",
@@ -298,7 +305,7 @@ RULES = (
         letter="H",
         code="altered-db-ahead",
         outcome=model.UNDECIDED,
-        why="a db with an altered record goes further than everything that can be rebuilt without it",
+        why="a db has an altered record, but is ahead of every source that does not use it",
         clusters="one",
         alive="none",
         data="same",
@@ -308,7 +315,7 @@ RULES = (
         letter="H",
         code="data-moved",
         outcome=model.UNDECIDED,
-        why="no data dir has data, because it was moved or set aside",
+        why="the data dirs are empty because the data was moved or set aside",
         clusters="one",
         alive="none",
         data="same",
@@ -318,7 +325,7 @@ RULES = (
         letter="H",
         code="newest-timeline-has-no-db",
         outcome=model.UNDECIDED,
-        why="the timeline that goes furthest has no db to rebuild from, but another timeline has one",
+        why="the most up-to-date timeline has no db to rebuild from, but another timeline has one",
         clusters="one",
         alive="none",
         data="same",
@@ -328,7 +335,7 @@ RULES = (
         letter="H",
         code="timelines-diverge",
         outcome=model.UNDECIDED,
-        why="the logs tell several histories under one name, and each holds what the others lack",
+        why="the WALs have diverged, and each timeline has writes that the others lack",
         clusters="one",
         alive="none",
         data="same",
@@ -338,8 +345,8 @@ RULES = (
         letter="I",
         code="start-as-is",
         outcome=model.START_AS_IS,
-        why="a majority can start on its own disks, one of them holds the highest log, and it is proven that this is "
-        "all",
+        why="a majority can start on its existing data and includes the most up-to-date WAL, which is proven "
+        "to be complete",
         clusters="one",
         alive="none",
         data="same",
@@ -351,7 +358,7 @@ RULES = (
         letter="J",
         code="rebuild",
         outcome=model.REBUILD,
-        why="the disks cannot be started as they are, and what loses least is known",
+        why="the cluster cannot start as is, and the source with the smallest loss is known",
         clusters="one",
         alive="none",
         data="same",
@@ -364,7 +371,7 @@ RULES = (
         letter="K",
         code="nothing-usable",
         outcome=model.NOTHING,
-        why="everything was read, and nothing of it can be used",
+        why="all disks were read and none is usable",
         clusters="one",
         alive="none",
         data="same",
@@ -377,7 +384,7 @@ RULES = (
         letter="L",
         code="disks-not-read",
         outcome=model.UNDECIDED,
-        why="nothing that was read can be used, but not everything could be read",
+        why="no usable data was found, but some files could not be read",
         clusters="one",
         alive="none",
         data="same",
@@ -390,7 +397,7 @@ RULES = (
         letter="L",
         code="data-set-aside",
         outcome=model.UNDECIDED,
-        why="nothing that was read can be used, but an unfinished run has set data aside",
+        why="no usable data was found, but an unfinished run has set data aside",
         clusters="one",
         alive="none",
         data="same",
@@ -403,7 +410,7 @@ RULES = (
         letter="L",
         code="leftovers-not-read",
         outcome=model.UNDECIDED,
-        why="nothing that was read can be used, but files near a data dir could not be read",
+        why="no usable data was found, but files near a data dir could not be read",
         clusters="one",
         alive="none",
         data="same",
@@ -416,7 +423,7 @@ RULES = (
         letter="M",
         code="start-cross-check-failed",
         outcome=model.UNDECIDED,
-        why="the members could start, but the second computation of the loss finds entries that they lack",
+        why="the members could start, but the loss cross-check found entries that they lack",
         clusters="one",
         alive="none",
         data="same",
@@ -428,7 +435,7 @@ RULES = (
         letter="N",
         code="rebuild-cross-check-failed",
         outcome=model.UNDECIDED,
-        why="there is something to rebuild from, but the second computation of its loss finds more than the first",
+        why="a rebuild is possible, but the cross-check found a larger loss than the main computation",
         clusters="one",
         alive="none",
         data="same",
@@ -441,50 +448,50 @@ RULES = (
 
 _IN_WORDS = {
     "clusters": {
-        "one": "the disks are of one cluster",
-        "equal": "several clusters have equally many disks",
-        "minority ahead": "a disk of another cluster may be ahead",
+        "one": "the disks belong to one cluster",
+        "equal": "several clusters have the same number of disks",
+        "minority ahead": "a disk from another cluster may be ahead",
         "lone member": "only a one-member cluster is left",
-        "uncounted": "only disks that do not count have data",
+        "uncounted": "no disk with data is counted as part of this cluster",
     },
     "alive": {
-        "none": "no member answers with a leader",
-        "led": "fewer members than a quorum answer with a leader",
-        "quorum": "a quorum answers with a leader",
-        "all": "every member answers with a leader",
-        _LIVES: "a member answers with a leader",
+        "none": "no member reports a leader",
+        "led": "some members report a leader, but fewer than a quorum",
+        "quorum": "a quorum reports a leader",
+        "all": "every member reports a leader",
+        _LIVES: "at least one member reports a leader",
     },
     "conflict": {
-        "none": "nothing contradicts what is served",
+        "none": "no evidence contradicts the live cluster",
         "other cluster": "another cluster is running",
-        "shared disk": "a member runs on another member's disk",
-        "disk ahead": "a stopped disk contradicts what is served",
-        "disk may be ahead": "a stopped disk may be ahead of the running cluster",
-        "forced": "the running cluster may have been forced",
-        "snapshot ahead": "a snapshot is ahead of the running cluster",
-        "revision ahead": "a seen revision is ahead of the running cluster",
+        "shared disk": "a member is running on another member's disk",
+        "disk ahead": "a stopped member is ahead of the live cluster",
+        "disk may be ahead": "a stopped member may be ahead of the live cluster",
+        "forced": "the live cluster may have been started with --force-new-cluster",
+        "snapshot ahead": "a snapshot is ahead of the live cluster",
+        "revision ahead": "--seen-revision is higher than the live cluster's revision",
         "db contradicts wal": "a running member's db contradicts its WAL",
         "two clusters": "two clusters are running",
-        "different data": "the members that serve contradict each other",
+        "different data": "the running members have different data",
     },
-    "data": {"same": "the members' data agrees, or a majority settles it", "tie": "the members' data differs"},
+    "data": {"same": "all members, or a majority, agree on the data", "tie": "the members' data differs"},
     "histories": {
-        "one|decided": "there is one history to go on with",
-        "snapshot": "a given snapshot is ahead and cannot be verified",
-        "restored alone": "one member alone was restored",
-        "lagging diverged": "a lagging disk has diverged",
-        "other incarnation": "a db is from another incarnation",
-        "altered db": "an altered db goes furthest",
-        "moved": "the data was moved away",
-        "no db": "the newest timeline has no db",
-        "open": "there are several histories",
+        "one|decided": "the timeline to recover is unambiguous",
+        "snapshot": "a supplied snapshot is ahead of the disks and cannot be verified",
+        "restored alone": "only one member was restored from a snapshot",
+        "lagging diverged": "a lagging member has diverged",
+        "other incarnation": "a db is from another incarnation of the cluster",
+        "altered db": "the most up-to-date db has an altered record",
+        "moved": "the data was moved out of the data dirs",
+        "no db": "the most up-to-date timeline has no db",
+        "open": "the WALs have diverged into several timelines",
     },
-    "start": {"can": "the disks can be started as they are", "cannot": "the disks cannot be started as they are"},
-    "sources": {"some": "there is something to rebuild from", "none": "nothing was found to rebuild from"},
-    "audit": {"agrees": "a second count of the loss agrees", "disagrees": "a second count of the loss disagrees"},
+    "start": {"can": "the cluster can start as is", "cannot": "the cluster cannot start as is"},
+    "sources": {"some": "a rebuild source is available", "none": "no rebuild source was found"},
+    "audit": {"agrees": "the loss cross-check passed", "disagrees": "the loss cross-check failed"},
     "read": {
-        "all": "everything could be read",
-        "not disks": "not everything could be read",
+        "all": "all files could be read",
+        "not disks": "some files could not be read",
         "not set aside": "an unfinished run has set data aside",
         "not leftovers": "files near a data dir could not be read",
     },
@@ -492,18 +499,23 @@ _IN_WORDS = {
 
 
 def facts_of(code: str) -> list[tuple[str, list[str]]]:
-    """Return each fact of the row ``code`` in words, with the letters whose last row that fact rules out."""
-    rule, left, way = _row(code), list(RULES), []
-    for fact, words in _IN_WORDS.items():
+    """Describe each fact that the rule ``code`` requires.
+
+    Each description is paired with the rule letters that are eliminated once that fact is known.
+    """
+    rule, candidates, steps = _row(code), list(RULES), []
+    for fact, descriptions in _IN_WORDS.items():
         if value := getattr(rule, fact):
-            before = {other.letter for other in left}
-            left = [other for other in left if {ANY, *value.split("|")} & set(getattr(other, fact).split("|"))]
-            way.append((words[value], sorted(before - {other.letter for other in left})))
-    return way
+            before = {other.letter for other in candidates}
+            candidates = [
+                other for other in candidates if {ANY, *value.split("|")} & set(getattr(other, fact).split("|"))
+            ]
+            steps.append((descriptions[value], sorted(before - {other.letter for other in candidates})))
+    return steps
 
 
 def why_of(code: str) -> str:
-    """Return the reason for the row ``code``; empty for a verdict saved without one."""
+    """Return the reason text of the rule ``code``, or an empty string for a verdict that was saved without a code."""
     return _row(code).why if code else ""
 
 
@@ -512,6 +524,6 @@ def _row(code: str) -> Rule:
 
 
 def rule_for(facts: Facts) -> Rule:
-    """The one row for these facts."""
+    """Return the only rule that matches ``facts``."""
     (rule,) = (rule for rule in RULES if rule.fits(facts))
     return rule

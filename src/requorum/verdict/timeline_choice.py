@@ -1,4 +1,4 @@
-"""Evaluate the cluster along each of its timelines, and choose one or say why the operator must."""
+"""Evaluate each timeline of a cluster, and either choose one or explain why the operator must choose."""
 
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
@@ -18,13 +18,13 @@ from requorum.verdict.recovery.sources import counting, last_resort, loss_order,
 from requorum.verdict.rules import Histories
 
 PARTED_EARLY = 32
-"""Entries: histories that parted so early have hardly more than their bootstrap in common."""
-_YOU_CHOOSE = "only you can tell which to keep"
+"""The highest fork index at which two timelines are considered to share little more than their bootstrap entries."""
+_YOU_CHOOSE = "you must choose which data to keep"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Case:
-    """The cluster along one of the histories that its logs tell, and what can be made of it."""
+    """One timeline of the cluster, with its loss baseline, ranked sources and findings."""
 
     cluster: ClusterView
     newest: LossBaseline
@@ -33,39 +33,44 @@ class Case:
 
     @property
     def loss(self) -> tuple[bool, int, bool, bool]:
-        """What its best source loses, for comparing."""
+        """The sort key for the loss of this timeline's best source. Lower is better."""
         return loss_order(self.sources[0].loss) if self.sources else (True, 1 << 62, True, True)
 
     @property
     def nothing_aside(self) -> bool:
-        """Whether no other history holds a write that this one lacks."""
-        return not any(aside.writes for aside in self.newest.aside)
+        """Whether this timeline contains every write found on the other timelines."""
+        return not any(divergent.writes for divergent in self.newest.aside)
 
 
 def case_of(survey: Survey, cluster: ClusterView) -> Case:
-    together = counting(survey, cluster)
-    newest = newest_of(survey, cluster, together)
-    sources, findings = ranked(survey, cluster, together, newest)
-    aside = tuple(
+    """Rank the sources of one timeline, and report the members that diverge from it."""
+    merged_wals = counting(survey, cluster)
+    baseline = newest_of(survey, cluster, merged_wals)
+    sources, findings = ranked(survey, cluster, merged_wals, baseline)
+    divergent = tuple(
         Finding(
             code="divergent-timeline",
             level="danger",
-            subject=" and ".join(aside.names),
-            text=f"{aside.what} than {cluster.head.name if cluster.head else 'the others'} from entry {aside.fork} on, "
-            f"with at most {aside.writes} writes in it (a member started with --force-new-cluster? a cluster made anew?)",
+            subject=" and ".join(divergent.names),
+            text=f"diverged from {cluster.head.name if cluster.head else 'the other members'} at entry "
+            f"{divergent.fork}, with at most {divergent.writes} writes since (possibly after --force-new-cluster "
+            "or a re-bootstrap)",
         )
-        for aside in newest.aside
-        if set(aside.names) & {rival.name for rival in cluster.rivals}
+        for divergent in baseline.aside
+        if set(divergent.names) & {rival.name for rival in cluster.rivals}
     )
-    return Case(cluster=cluster, newest=newest, sources=sources, findings=(*findings, *aside))
+    return Case(cluster=cluster, newest=baseline, sources=sources, findings=(*findings, *divergent))
 
 
 def chosen(survey: Survey, cases: Sequence[Case]) -> tuple[Case, Literal["one", "decided", "open"]]:
-    """The history to go on with, and whether there was anything to choose.
+    """Return the timeline to recover, and how it was chosen.
 
-    One that loses nothing that another holds is chosen; else one that a majority of those holds who voted before the
-    histories parted, if they parted late (a member was forced to be a cluster of its own) or it also loses least (a majority
-    that was made anew parted at the very beginning). Anything else is the operator's to decide.
+    A timeline that contains the writes of all others wins. Otherwise a timeline needs a majority of the voters from
+    before the fork. It must also have the smallest loss, or else be proven and have a late fork point. A late fork
+    suggests ``--force-new-cluster``, whereas an early one may mean that the majority was re-bootstrapped.
+
+    The second value is "one" if there was no choice, "decided" if a timeline won, or "open" if the operator must
+    choose.
     """
     ids = {case.cluster.cluster_id for case in cases}
     if len(cases) == 1 or len(ids) > 1:
@@ -73,12 +78,12 @@ def chosen(survey: Survey, cases: Sequence[Case]) -> tuple[Case, Literal["one", 
     best = min(cases, key=lambda case: (not case.nothing_aside, case.loss))
     if best.nothing_aside:
         return best, "decided"
-    least = min(case.loss for case in cases)
+    smallest_loss = min(case.loss for case in cases)
     for case in cases:
         if not supported(case.cluster, survey.forks):
             continue
-        early = any(aside.fork <= PARTED_EARLY for aside in case.newest.aside)
-        if case.loss[:2] <= least[:2] or (not early and not case.newest.unproven):
+        forked_early = any(divergent.fork <= PARTED_EARLY for divergent in case.newest.aside)
+        if case.loss[:2] <= smallest_loss[:2] or (not forked_early and not case.newest.unproven):
             return case, "decided"
     return best, "open"
 
@@ -86,86 +91,105 @@ def chosen(survey: Survey, cases: Sequence[Case]) -> tuple[Case, Literal["one", 
 def open_question(survey: Survey, case: Case, cases: Sequence[Case], *, can_start: bool) -> Reason[Histories] | None:
     """Return the first reason, other than diverging WALs, why the operator must choose the data to keep."""
     if snapshot := _another_life(survey, case):
-        return Reason("snapshot", f"{snapshot}: {_YOU_CHOOSE}")
-    for name, why in case.cluster.db_checks.alone.items():
-        return Reason("restored alone", f"{name}: {why}: {_YOU_CHOOSE}")
+        return Reason("snapshot", f"{snapshot}; {_YOU_CHOOSE}")
+    for name, reason in case.cluster.db_checks.alone.items():
+        return Reason("restored alone", f"{name}: {reason}; {_YOU_CHOOSE}")
     if names := case.cluster.alone or _two_lives(survey, case):
         text = (
-            f"{' and '.join(names)}: the db is of another life than the logs, and each may hold what the other lacks: "
-            f"{_YOU_CHOOSE}"
+            f"{' and '.join(names)}: the db and the WALs are from different incarnations of the cluster, and "
+            f"each may have writes that the other lacks; {_YOU_CHOOSE}"
         )
         return Reason("lagging diverged" if case.cluster.alone else "other incarnation", text)
     if not can_start and (altered := _altered_ahead(case)):
-        return Reason("altered db", f"{altered}: {_YOU_CHOOSE}")
+        return Reason("altered db", f"{altered}; {_YOU_CHOOSE}")
     if moved := leftovers.moved_away(survey):
         return Reason("moved", moved)
-    if bare := nothing_left(case, cases):
-        return Reason("no db", f"{bare}; what others hold may lack what it holds: {_YOU_CHOOSE}")
+    if missing_db := nothing_left(case, cases):
+        return Reason("no db", f"{missing_db}; the other timelines may lack its writes; {_YOU_CHOOSE}")
     return None
 
 
 def _another_life(survey: Survey, case: Case) -> str:
-    """A snapshot that was given although it is, or may be, of another life of this cluster, and ahead of its disks, with the
-    reason: they may have been made anew by mistake. Empty for none."""
-    given = {snapshot.name for snapshot in survey.snapshots if not snapshot.found}
+    """Describe a supplied snapshot that is ahead of the disks but cannot be trusted, or return an empty string.
+
+    Such a snapshot may still be the right source, because the disks may have been re-bootstrapped by mistake.
+    """
+    supplied = {snapshot.name for snapshot in survey.snapshots if not snapshot.found}
     reached = case.newest.point.revision
-    ahead = [one for one in case.sources if one.last_resort and one.id in given and one.revision > reached]
-    where = " is ahead of these disks" if reached else ""
-    return f"{ahead[0].id}{where}: {ahead[0].loss.why[0]}" if ahead else ""
+    ahead = [
+        source for source in case.sources if source.last_resort and source.id in supplied and source.revision > reached
+    ]
+    comparison = " is ahead of the disks" if reached else ""
+    return f"{ahead[0].id}{comparison}: {ahead[0].loss.why[0]}" if ahead else ""
 
 
 def nothing_left(case: Case, cases: Sequence[Case]) -> str:
-    """That the history which goes furthest cannot be rebuilt, although another one of these disks can; empty where it can."""
+    """Return a message if the chosen timeline has no source but another timeline has one, or else an empty string."""
     if case.sources or not any(other.sources for other in cases):
         return ""
-    who = case.cluster.head.name if case.cluster.head else "that"
-    return f"the history that {who} tells goes furthest, and no db is left to rebuild it from"
+    holder = f" (on {case.cluster.head.name})" if case.cluster.head else ""
+    return f"the most up-to-date timeline{holder} has no db left to rebuild from"
 
 
 def all_sources(cases: Sequence[Case], why: str) -> tuple[Source, ...]:
-    """The sources of every history or cluster, each once, none of them called the right one."""
-    out: dict[str, Source] = {}
+    """Return the sources of all timelines and clusters, ranked and without duplicates.
+
+    If ``ambiguity`` is not empty, every loss is marked as unknown for that reason.
+    """
+    by_id: dict[str, Source] = {}
     for case in cases:
         for source in case.sources:
             loss = source.loss
             if why:
                 loss = Loss.unknown(Reason("ambiguous", why))
-            out.setdefault(source.id, replace(source, loss=loss))
-    return tuple(sorted(out.values(), key=lambda source: (loss_order(source.loss), -source.revision, source.id)))
+            by_id.setdefault(source.id, replace(source, loss=loss))
+    return tuple(sorted(by_id.values(), key=lambda source: (loss_order(source.loss), -source.revision, source.id)))
 
 
 def _two_lives(survey: Survey, case: Case) -> tuple[str, ...]:
-    """Members whose dbs are of another life than the logs, where nothing proves that the logs hold all that was acknowledged:
-    each of the two holds what the other lacks. A quick reading cannot tell that from a damaged record."""
-    lives = of_another_life(case.cluster, case.newest)
+    """Return the members whose db is from another incarnation than the WALs, if no other source has a known loss.
+
+    In that case the dbs and the WALs may each have writes that the other lacks. The result is always empty for a quick
+    survey, which cannot distinguish another incarnation from a damaged record.
+    """
+    other_incarnations = of_another_life(case.cluster, case.newest)
     others = [
-        source for source in case.sources if not source.last_resort and not (source.db and source.member in lives)
+        source
+        for source in case.sources
+        if not source.last_resort and not (source.db and source.member in other_incarnations)
     ]
-    return tuple(lives) if survey.verified and others and not any(source.loss.known for source in others) else ()
+    return (
+        tuple(other_incarnations)
+        if survey.verified and others and not any(source.loss.known for source in others)
+        else ()
+    )
 
 
 def _altered_ahead(case: Case) -> str:
-    """What is lost, in words, if nothing is built on a db in which some record was altered, although it goes further than all
-    that can be rebuilt without it: one wrong value against many lost ones."""
+    """Describe a db that has an altered record but is ahead of the best trusted source, or return an empty string.
+
+    The operator must then choose between keeping a wrong value and losing the newer writes.
+    """
     best = next((source for source in case.sources if source.loss.known), None)
     for source in case.sources:
-        why = case.cluster.db_checks.altered.get(source.member, "") if source.db and source.last_resort else ""
-        if why and best is not None and best.loss.at_most > 0 and source.revision > best.revision:
+        reason = case.cluster.db_checks.altered.get(source.member, "") if source.db and source.last_resort else ""
+        if reason and best is not None and best.loss.at_most > 0 and source.revision > best.revision:
             return (
-                f"{source.member}'s db: {why}, and leads to revision {source.revision}; what can be rebuilt without it ends at "
-                f"{best.revision} ({best.id})"
+                f"{source.member}'s db reaches revision {source.revision} but was altered ({reason}); the best "
+                f"source without that db ({best.id}) ends at revision {best.revision}"
             )
     return ""
 
 
 def uncounted_sources(survey: Survey, cases: Sequence[Case]) -> tuple[Source, ...]:
-    """The dbs of disks that do not count, for when it is the operator's to decide: a removed member's, an impostor's, a copy's.
-    Where there is no source at all, every db that can be read."""
+    """Return last-resort sources for the intact dbs that are not counted as part of the cluster.
+
+    Examples are the dbs of removed members, copied disks and accidental one-member clusters. If no timeline has a
+    source, every intact db is returned.
+    """
     counted = {member.name for case in cases if case.sources for member in case.cluster.counted}
-    why: Doubt = Reason("not-counted", "its disk does not count as one of this cluster's")
+    doubt: Doubt = Reason("not-counted", "the disk is not counted as part of this cluster")
     sources = [
-        last_resort(member, why)
-        for member in survey.members
-        if member.readable_db and member.readable_db.sound and member.name not in counted
+        last_resort(member, doubt) for member in survey.members if member.sound_db and member.name not in counted
     ]
     return tuple(sorted(sources, key=lambda source: (-source.revision, source.id)))

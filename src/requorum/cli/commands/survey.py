@@ -1,4 +1,4 @@
-"""``requorum survey``: look at every disk, change nothing, say what is possible."""
+"""The ``requorum survey`` command, which reads every disk and reports the recovery options."""
 
 from __future__ import annotations
 
@@ -21,10 +21,14 @@ if TYPE_CHECKING:
 @options.powered_off
 @options.seen_revision
 @click.option(
-    "--wal-dir", "wal_dirs", multiple=True, type=click.Path(path_type=Path), help="The WAL dir of the n-th DIR."
+    "--wal-dir",
+    "wal_dirs",
+    multiple=True,
+    type=click.Path(path_type=Path),
+    help="Separate WAL directory. Repeat for each data dir, in the same order.",
 )
-@click.option("--from", "saved", type=click.Path(path_type=Path), help="Judge a survey saved with -o json.")
-@click.option("--verify", is_flag=True, help="Read every file in full: hashes, records, checksums.")
+@click.option("--from", "saved", type=click.Path(path_type=Path), help="Evaluate a survey that was saved with -o json.")
+@click.option("--verify", is_flag=True, help="Read every file in full, and verify hashes, records and checksums.")
 @options.explain
 @options.output("name")
 def survey(
@@ -39,9 +43,9 @@ def survey(
     explain: bool,
     output: str,
 ) -> None:
-    """Show what every member's disk holds, what the cluster can be rebuilt from, and what each choice would lose.
+    """Show the state of each member's disk, the recovery options, and the writes that each option would lose.
 
-    Give an inventory, or data dirs as copied from the hosts (DIRS). Only reads, and takes no lock.
+    Pass an inventory, or data dirs copied from the hosts (DIRS). This command changes nothing and takes no lock.
     """
     from requorum.cli import next_command
     from requorum.cli.render import common as render
@@ -51,42 +55,46 @@ def survey(
     from requorum.operations import survey as operation
     from requorum.operations.blockers import Blockers
 
-    leads_on = needs = ""
-    more = options.sources_again(snapshots=snapshots, seen_revision=seen_revision)
+    command = obstacle = ""
+    source_options = options.sources_again(snapshots=snapshots, seen_revision=seen_revision)
     if saved:
-        judged = operation.judged(operation.load(saved), seen_revision)
+        report = operation.judged(operation.load(saved), seen_revision)
     elif dirs:
         if where.hosts or (where.inventory_path and where.typed):
-            raise UsageError("give data dirs or an inventory, not both")
-        judged = operation.judged(operation.survey_dirs(dirs, snapshots, wal_dirs, in_full=verify), seen_revision)
-        if judged.verdict.kind == "rebuild":
-            more += [word for path in wal_dirs for word in ("--wal-dir", str(path))]
-            leads_on = next_command.typed("rebuild", *map(str, dirs), *options.again(where), *more, "-o", "rebuilt.db")
-        elif judged.verdict.start:
-            leads_on = "requorum recover --hosts A,B,C   # where these dirs come from"
+            raise UsageError("pass either data dirs or an inventory, not both")
+        report = operation.judged(operation.survey_dirs(dirs, snapshots, wal_dirs, in_full=verify), seen_revision)
+        if report.verdict.kind == "rebuild":
+            source_options += [word for path in wal_dirs for word in ("--wal-dir", str(path))]
+            command = next_command.typed(
+                "rebuild", *map(str, dirs), *options.again(where), *source_options, "-o", "rebuilt.db"
+            )
+        elif report.verdict.start:
+            command = "requorum recover --hosts A,B,C   # the hosts of these data dirs"
     else:
-        with hosts.opened(where, powered_off) as world:
-            judged = operation.judged(
-                operation.survey_hosts(world, snapshots, powered_off, in_full=verify), seen_revision
+        with hosts.opened(where, powered_off) as access:
+            report = operation.judged(
+                operation.survey_hosts(access, snapshots, powered_off, in_full=verify), seen_revision
             )
             unfinished = [
-                item for item in Blockers(world, judged, options.again(where)).items() if item.kind == "unfinished-run"
+                item for item in Blockers(access, report, options.again(where)).items() if item.kind == "unfinished-run"
             ]
         for item in unfinished:
             console.console(err=options.for_programs(output)).print(f"unfinished: {render_status.unfinished(item)}")
-        next_command.remember(judged.survey, judged.verdict)
+        next_command.remember(report.survey, report.verdict)
         if not options.for_programs(output):
             from requorum.operations import plan
 
             if unfinished:
-                leads_on = unfinished[-1].command
+                command = unfinished[-1].command
             else:
-                needs = plan.obstacle(world, judged, powered_off)
-                leads_on = next_command.on_hosts(judged.survey, judged.verdict, options.again(where, powered_off), more)
+                obstacle = plan.obstacle(access, report, powered_off)
+                command = next_command.on_hosts(
+                    report.survey, report.verdict, options.again(where, powered_off), source_options
+                )
     if options.for_programs(output):
-        render.data(judged, output, [source.id for source in judged.verdict.sources])
+        render.data(report, output, [source.id for source in report.verdict.sources])
     else:
         wide = output == "wide"
         render.survey_and_verdict(
-            judged.survey, judged.verdict, wide=wide, explain=explain or wide, following=leads_on, needs=needs
+            report.survey, report.verdict, wide=wide, explain=explain or wide, following=command, needs=obstacle
         )

@@ -1,4 +1,4 @@
-"""What is printed: JSON and YAML for programs, tables that fit 80 columns for people."""
+"""Print reports as JSON or YAML, or as text and tables for an 80-column terminal."""
 
 import io
 import re
@@ -28,7 +28,9 @@ _COLOURS = {"healthy": "green", "start as is": "green", "rebuild": "yellow", "re
 
 
 class _Representer(RoundTripRepresenter):
-    """Quotes the strings that YAML 1.1 readers take for another type, such as ``no``, ``1:30`` and ``0755``."""
+    """A YAML representer that quotes strings such as ``no``, ``1:30`` and ``0755``, which YAML 1.1 reads as other
+    types.
+    """
 
     def represent_scalar(self, tag: Any, value: Any, style: Any = None, anchor: Any = None) -> Any:
         if str(tag).endswith(":str") and re.fullmatch(r"(?i)y|n|yes|no|on|off|[-+]?[\d_:.]+", value):
@@ -37,7 +39,10 @@ class _Representer(RoundTripRepresenter):
 
 
 def data(value: Any, how: str, names: Sequence[str] = ()) -> None:
-    """Print a value as JSON or YAML, a part of it, or its ``names``; ids stay numbers, as etcd's own JSON has them."""
+    """Print ``value`` as JSON, as YAML or through a JSONPath template, or print ``names`` for the "name" format.
+
+    IDs stay numeric, as in etcd's own JSON output.
+    """
     if how == "name":
         console.document("".join(f"{console.printable(name)}\n" for name in names))
         return
@@ -50,21 +55,21 @@ def data(value: Any, how: str, names: Sequence[str] = ()) -> None:
     if how == "json":
         console.document(console.escaped(json) + "\n")
         return
-    out = io.StringIO()
+    buffer = io.StringIO()
     yaml = YAML()
     yaml.Representer = _Representer
     yaml.default_flow_style = False
     yaml.allow_unicode = all(line.isprintable() for line in json.split("\n"))
-    yaml.dump(msgspec.to_builtins(value), out)
-    console.document(out.getvalue())
+    yaml.dump(msgspec.to_builtins(value), buffer)
+    console.document(buffer.getvalue())
 
 
 def table(*columns: str, gap: int = 2) -> Table:
-    """An empty table in the house's style; a column that starts with ``>`` is right-aligned."""
-    made = Table(box=None, pad_edge=False, header_style="bold", padding=(0, gap, 0, 0))
+    """Return an empty borderless table. A column whose name starts with ``>`` is right-aligned."""
+    result = Table(box=None, pad_edge=False, header_style="bold", padding=(0, gap, 0, 0))
     for name in columns:
-        made.add_column(name.lstrip(">"), justify="right" if name.startswith(">") else "left", overflow="fold")
-    return made
+        result.add_column(name.lstrip(">"), justify="right" if name.startswith(">") else "left", overflow="fold")
+    return result
 
 
 def survey_and_verdict(
@@ -202,30 +207,34 @@ def _sources(survey: Survey, sources: Sequence[Source]) -> Table:
 
 
 def rows(found: Proof, *, wide: bool = False) -> None:
-    """The table that an etcd user knows."""
-    more = ("endpoint", ">revision", "learner") if wide else ()
-    made = table("member", "id", "version", ">db size", "leader", ">term", ">index", ">applied", "errors", *more)
+    """Print the member status table, in the style of ``etcdctl endpoint status``."""
+    wide_columns = ("endpoint", ">revision", "learner") if wide else ()
+    status_table = table(
+        "member", "id", "version", ">db size", "leader", ">term", ">index", ">applied", "errors", *wide_columns
+    )
     for row in found.rows:
         cells = [row.member, row.id, row.version, size(row.db_size), str(row.leader).lower()]
         cells += [str(row.term), str(row.index), str(row.applied), "; ".join(row.errors)]
-        made.add_row(*cells, *((row.endpoint, str(row.revision), str(row.learner).lower()) if wide else ()))
-    console.console().print(made)
+        status_table.add_row(*cells, *((row.endpoint, str(row.revision), str(row.learner).lower()) if wide else ()))
+    console.console().print(status_table)
 
 
 def proof(found: Proof, *, wide: bool = False) -> None:
-    """The table, and what goes for all members."""
-    out = console.console()
+    """Print the result of verifying a cluster: the status table, the common revision and hash, and any warnings."""
+    screen = console.console()
     rows(found, wide=wide)
     if found.hash:
-        out.print(f"every member is at revision {found.revision} with hash {found.hash}; cluster id {found.cluster_id}")
+        screen.print(
+            f"every member is at revision {found.revision} with hash {found.hash}; cluster ID {found.cluster_id}"
+        )
     for warning in found.warnings:
-        out.print(console.styled(("warning: ", "yellow"), warning))
+        screen.print(console.styled(("warning: ", "yellow"), warning))
     for note in found.notes:
-        out.print(f"note: {note}", soft_wrap=True)
+        screen.print(f"note: {note}", soft_wrap=True)
 
 
 def size(count: int) -> str:
-    """Bytes, for people."""
+    """Format a byte count with a decimal unit, such as "135 kB"."""
     value = float(count)
     for unit in ("B", "kB", "MB", "GB"):
         if value < 1000 or unit == "GB":

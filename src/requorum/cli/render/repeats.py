@@ -1,4 +1,4 @@
-"""Print each part of a survey only once, while one command runs several others."""
+"""Avoid printing the same part of a survey twice when one command runs several others."""
 
 import contextlib
 from collections.abc import Hashable, Iterator
@@ -9,7 +9,7 @@ _SHOWN: ContextVar[dict[Hashable, object] | None] = ContextVar("shown", default=
 
 @contextlib.contextmanager
 def suppressed() -> Iterator[None]:
-    """Remember what is printed inside this block."""
+    """Suppress repeated output for the duration of the ``with`` block."""
     token = _SHOWN.set({})
     try:
         yield
@@ -18,10 +18,13 @@ def suppressed() -> Iterator[None]:
 
 
 def is_news(part: Hashable, content: object = None) -> bool:
-    """Return whether to print a part: always, unless repeats are suppressed and it was last printed with this content."""
+    """Record ``content`` for ``part``, and return whether it should be printed.
+
+    Return False only if repeats are suppressed and the part was last printed with the same content.
+    """
     shown = _SHOWN.get()
     if shown is None:
         return True
-    news = part not in shown or shown[part] != content
+    changed = part not in shown or shown[part] != content
     shown[part] = content
-    return news
+    return changed

@@ -1,14 +1,15 @@
-"""What lives, and whether it may be believed.
+"""Determine which members are serving, and whether their data can be trusted.
 
-A quorum that serves is evidence, not the truth: disks that were emptied, cut or set back can elect a leader among themselves,
-and serve without what they had acknowledged; members can serve with different data, and call themselves healthy.
+Having quorum does not prove that the data is complete. Members whose disks were wiped, truncated or rolled back can
+elect a leader and serve without writes that they once acknowledged. Members with different data can also all report
+that they are healthy.
 """
 
 import itertools
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
 
-from requorum.evidence.model import DbEvidence, LiveEvidence, LogEvidence, MemberEvidence, Survey
+from requorum.evidence.model import LiveEvidence, MemberEvidence, Survey
 from requorum.verdict.checks.members import not_seen
 from requorum.verdict.checks.stopped_disk import IN_FLIGHT, ahead_of_live
 from requorum.verdict.cluster.db_checks import restored_beside
@@ -25,14 +26,19 @@ _DIFFERENT = ("db contradicts wal", "different data", "two clusters")
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class LiveState:
-    """``led`` are the members that answer with a leader; ``alive``: none, led (too few for a quorum), quorum or all;
-    ``conflict``: what contradicts them, told in ``text``; ``way``: what to do about it."""
+    """The state of the running members.
+
+    - ``serving``: the members that report a leader.
+    - ``alive``: how many members are serving. "led" means some, but fewer than a quorum.
+    - ``conflict``: the kind of evidence that contradicts them, which ``text`` describes.
+    - ``advice``: how to resolve the conflict.
+    """
 
     led: tuple[MemberEvidence, ...]
     alive: Alive
     conflict: Conflict
     text: str
-    way: str = "decide which to keep, then type requorum fence, and recover"
+    way: str = "decide which data to keep; before you recover, stop the cluster with `requorum fence`"
 
     @property
     def findings(self) -> tuple[Finding, ...]:
@@ -44,86 +50,84 @@ class LiveState:
 
 
 def living(survey: Survey, cluster: ClusterView, snapshots: Sequence[Source]) -> LiveState:
-    """Judge the members that answer. ``snapshots`` are those that may be ahead of them."""
-    twice = cluster.identities.twice
-    answer = {member.name for member in survey.members if _leads(member)}
-    # Of two names for one disk one may run without the other; where both answer it is one etcd, which was named twice.
+    """Return the state of the running members. ``snapshots`` are the snapshot sources that may be ahead of them."""
+    disk_owners = cluster.identities.twice
+    responding = {member.name for member in survey.members if _leads(member)}
+    # If two members share a disk and both respond, they are one etcd listed twice. If only one responds, keep it.
     members = [
         member
         for member in survey.members
-        if member.name not in twice or (member.name in answer and twice[member.name] not in answer)
+        if member.name not in disk_owners or (member.name in responding and disk_owners[member.name] not in responding)
     ]
-    led = [member for member in members if _leads(member) and _is_of(member, cluster)]
-    apart = [member for member in members if _leads(member) and member not in led]
-    if not led and not apart:
+    serving = [member for member in members if _leads(member) and _is_of(member, cluster)]
+    foreign = [member for member in members if _leads(member) and member not in serving]
+    if not serving and not foreign:
         return LiveState(led=(), alive="none", conflict="none", text="")
-    if not led:
-        return LiveState(led=tuple(apart), alive="led", conflict="other cluster", text=_another_cluster(apart, cluster))
-    ids = {_live(member).member_id for member in led if not _live(member).learner}
+    if not serving:
+        return LiveState(
+            led=tuple(foreign), alive="led", conflict="other cluster", text=_another_cluster(foreign, cluster)
+        )
+    ids = {_live(member).member_id for member in serving if not _live(member).learner}
     voters = cluster.voters or tuple(range(len(members)))
     quorum = len(ids & set(cluster.voters) if cluster.voters else ids) >= majority(len(voters))
-    alive: Alive = "led" if not quorum else "all" if len(led) == len(survey.members) else "quorum"
-    if different := _different(led):
-        return LiveState(led=tuple(led), alive=alive, conflict=different.code, text=different.text)
-    if apart:
-        names = " and ".join(member.name for member in apart)
-        text, way = (
-            _another_cluster(apart, cluster),
-            f"to keep the others', stop the etcd of {names} alone, and replace it then",
-        )
-        return LiveState(led=tuple(led), alive=alive, conflict="two clusters", text=text, way=way)
-    if strange := next((member.name for member in led if member.name in twice), ""):
-        home = twice[strange]
+    alive: Alive = "led" if not quorum else "all" if len(serving) == len(survey.members) else "quorum"
+    if conflict := _different(serving):
+        return LiveState(led=tuple(serving), alive=alive, conflict=conflict.code, text=conflict.text)
+    if foreign:
+        names = " and ".join(member.name for member in foreign)
+        text = _another_cluster(foreign, cluster)
+        advice = f"to keep the other members' data, stop etcd only on {names}, then replace {names}"
+        return LiveState(led=tuple(serving), alive=alive, conflict="two clusters", text=text, way=advice)
+    if borrower := next((member.name for member in serving if member.name in disk_owners), ""):
+        owner = disk_owners[borrower]
         text = (
-            f"{strange} serves from {home}'s disk, as {home}: whatever is done to the one is done to the other. Stop {strange}'s "
-            f"etcd, so that {home}'s own can open its data, and give {strange} a data dir of its own"
+            f"{borrower} is running on {owner}'s disk with {owner}'s identity, so any change to one affects the "
+            f"other. Stop etcd on {borrower} so that {owner} can open its data, and give {borrower} its own data "
+            "dir"
         )
-        return LiveState(led=tuple(led), alive=alive, conflict="shared disk", text=text)
-    stopped = [member for member in members if member not in led]
-    return _lacking(survey, LiveState(led=tuple(led), alive=alive, conflict="none", text=""), stopped, snapshots)
+        return LiveState(led=tuple(serving), alive=alive, conflict="shared disk", text=text)
+    stopped = [member for member in members if member not in serving]
+    return _lacking(survey, LiveState(led=tuple(serving), alive=alive, conflict="none", text=""), stopped, snapshots)
 
 
 def startable(alive: LiveState, survey: Survey, cluster: ClusterView) -> tuple[str, ...]:
-    """Return the members that are merely stopped: their disks are sound, and no etcd runs on them."""
+    """Return the names of the stopped members whose disks are intact, so that they only need to be started."""
     return tuple(member.name for member in _sound(alive, survey, cluster) if not runs_now(member))
 
 
 def _sound(alive: LiveState, survey: Survey, cluster: ClusterView) -> list[MemberEvidence]:
-    """Return the members that do not serve although they could start."""
-    missing = [member for member in survey.members if member not in alive.led]
-    return [member for member in missing if member in cluster.counted and not why_not_here(member, cluster)]
+    """Return the members that are not serving but whose data is fit to start on."""
+    down = [member for member in survey.members if member not in alive.led]
+    return [member for member in down if member in cluster.counted and not why_not_here(member, cluster)]
 
 
 def in_its_place(alive: LiveState, survey: Survey, cluster: ClusterView) -> str:
-    """What to do about the members that do not serve while a quorum does, in words."""
-    missing = [member for member in survey.members if member not in alive.led]
+    """Describe each member that is down in a cluster that has quorum, and what to do about it."""
+    down = [member for member in survey.members if member not in alive.led]
     sound = {member.name for member in _sound(alive, survey, cluster)}
-    unseen = [member.name for member in missing if not_seen(survey, member)]
-    removed = [member.name for member in missing if member in cluster.gone]
-    running = [member.name for member in missing if member.name in sound and runs_now(member)]
-    ill = [member.name for member in missing if member.name not in (*sound, *unseen, *removed)]
-    words = [f"{len(alive.led)} of {len(cluster.voters) or len(survey.members)} members serve and have a leader"]
-    words += map(to_start, startable(alive, survey, cluster))
-    words += [f"the etcd of {name} runs and has no leader: can it reach the others?" for name in running]
-    words += [f"{name} was removed from the cluster" for name in removed]
-    words += [f"replace {', '.join(ill)} (never restore one)"] if ill else []
-    words += [f"{', '.join(unseen)} could not be looked at: nothing is said of it"] if unseen else []
-    return "; ".join(words)
+    inaccessible = [member.name for member in down if not_seen(survey, member)]
+    removed = [member.name for member in down if member in cluster.gone]
+    running = [member.name for member in down if member.name in sound and runs_now(member)]
+    broken = [member.name for member in down if member.name not in (*sound, *inaccessible, *removed)]
+    clauses = [
+        f"{len(alive.led)} of {len(cluster.voters) or len(survey.members)} members are serving and have a leader"
+    ]
+    clauses += [f"start etcd on {name} (its disk is intact)" for name in startable(alive, survey, cluster)]
+    clauses += [f"{name} is running but has no leader (check that it can reach its peers)" for name in running]
+    clauses += [f"{name} was removed from the cluster" for name in removed]
+    clauses += [f"replace {', '.join(broken)} (never restore a single member from a snapshot)"] if broken else []
+    clauses += [f"{', '.join(inaccessible)} could not be inspected"] if inaccessible else []
+    return "; ".join(clauses)
 
 
-def to_start(name: str) -> str:
-    """What is said of a member that is merely stopped."""
-    return f"start the etcd of {name}: its disk is sound"
-
-
-def _another_cluster(apart: Sequence[MemberEvidence], cluster: ClusterView) -> str:
-    """That members serve as another cluster than the one that the disks tell of."""
-    names = [member.name for member in apart]
-    size = max(1, *(len(_live(member).members) for member in apart))
+def _another_cluster(foreign: Sequence[MemberEvidence], cluster: ClusterView) -> str:
+    """Describe running members whose cluster ID differs from the one on most disks."""
+    names = [member.name for member in foreign]
+    size = max(1, *(len(_live(member).members) for member in foreign))
     return (
-        f"{' and '.join(names)} {'serves' if len(names) == 1 else 'serve'} another cluster (id {_live(apart[0]).cluster_id:x}, "
-        f"{size} {'member' if size == 1 else 'members'}) than the one that most disks are of (id {cluster.cluster_id:x}): it was "
-        f"restored, or founded beside them"
+        f"{' and '.join(names)} {'is' if len(names) == 1 else 'are'} serving cluster "
+        f"{_live(foreign[0]).cluster_id:x} ({size} {'member' if size == 1 else 'members'}), which was restored or "
+        f"bootstrapped separately; most disks belong to cluster {cluster.cluster_id:x}"
     )
 
 
@@ -132,7 +136,7 @@ def _leads(member: MemberEvidence) -> bool:
 
 
 def _is_of(member: MemberEvidence, cluster: ClusterView) -> bool:
-    """Whether what serves is of a cluster, as far as the two tell."""
+    """Return whether a running member has the ID of ``cluster``. An unknown ID on either side counts as a match."""
     return 0 in (cluster.cluster_id, _live(member).cluster_id) or _live(member).cluster_id == cluster.cluster_id
 
 
@@ -142,45 +146,50 @@ def _live(member: MemberEvidence) -> LiveEvidence:
 
 
 def _different(led: Sequence[MemberEvidence]) -> Reason[Conflict] | None:
-    """How members that serve contradict each other, or their own disks; None when nothing shows that."""
+    """Return how the serving members contradict each other or their own disks, or None if no conflict is found."""
     for member in led:
-        db, log = member.db, member.log
-        if isinstance(log, LogEvidence) and isinstance(db, DbEvidence) and db.alignment:
+        db, wal = member.readable_db, member.wal
+        if wal and db and db.alignment:
             if db.alignment.kind in ("moved", "unclear", "refuted"):
                 return Reason(
                     "db contradicts wal",
-                    f"{member.name} serves from a db that its log cannot have made: {db.alignment.why}",
+                    f"{member.name} is serving from a db that its WAL cannot have produced: {db.alignment.why}",
                 )
-            if log.last_index < db.consistent_index - IN_FLIGHT:
+            if wal.last_index < db.consistent_index - IN_FLIGHT:
                 return Reason(
                     "db contradicts wal",
-                    f"{member.name} serves from a db that is ahead of its log (index {db.consistent_index}, the log ends at "
-                    f"{log.last_index}): it swallows writes",
+                    f"{member.name} is skipping new writes as already applied: its db is at index "
+                    f"{db.consistent_index}, but its WAL ends at {wal.last_index}",
                 )
-    known = {member.name: {peer.id for peer in _live(member).members} for member in led}
-    for one, other in itertools.combinations([name for name, ids in known.items() if ids], 2):
-        if not known[one] & known[other]:  # both were forced, so they still have one cluster ID
-            return Reason("two clusters", f"{one} and {other} serve as two clusters that have no member in common")
-    asked = sorted(led, key=lambda member: (_live(member).applied_index, _live(member).revision))
-    for before, after in itertools.pairwise(asked):
+    member_lists = {member.name: {peer.id for peer in _live(member).members} for member in led}
+    for name, other in itertools.combinations([name for name, ids in member_lists.items() if ids], 2):
+        if (
+            not member_lists[name] & member_lists[other]
+        ):  # --force-new-cluster keeps the cluster ID, so compare the member lists
+            return Reason("two clusters", f"{name} and {other} are serving separate clusters with no member in common")
+    by_progress = sorted(led, key=lambda member: (_live(member).applied_index, _live(member).revision))
+    for before, after in itertools.pairwise(by_progress):
         first, second = _live(before), _live(after)
         entries, revisions = second.applied_index - first.applied_index, second.revision - first.revision
-        # A member restored next to the others is expected to differ, so no difference is put down to writes in flight.
+        # If only one of the two was restored, a difference at the same index is real and not caused by in-flight
+        # writes.
         restored = restored_beside(before.log, [after.log]) or restored_beside(after.log, [before.log])
         slack = 0 if restored and not entries else IN_FLIGHT
         if first.applied_index and not -slack <= revisions <= entries + slack:
             return Reason(
                 "different data",
-                f"members serve with different data: {before.name} is at revision {first.revision} after entry "
-                f"{first.applied_index}, {after.name} at revision {second.revision} after entry {second.applied_index}",
+                f"members are serving different data: {before.name} is at revision {first.revision} after entry "
+                f"{first.applied_index}, but {after.name} is at revision {second.revision} after entry "
+                f"{second.applied_index}",
             )
     hashes = {member.name: _live(member).hash.partition(" ") for member in led if _live(member).hash}
-    for name, (value, _, where) in hashes.items():
-        for other, (its, _, there) in hashes.items():
-            if where == there and value != its:
+    for name, (digest, _, scope) in hashes.items():
+        for other, (other_digest, _, other_scope) in hashes.items():
+            if scope == other_scope and digest != other_digest:
                 return Reason(
                     "different data",
-                    f"members serve with different data: up to {where} {name} has hash {value}, {other} {its}",
+                    f"members are serving different data: up to {scope}, {name} has hash {digest} and {other} "
+                    f"has hash {other_digest}",
                 )
     return None
 
@@ -188,26 +197,31 @@ def _different(led: Sequence[MemberEvidence]) -> Reason[Conflict] | None:
 def _lacking(
     survey: Survey, alive: LiveState, stopped: Sequence[MemberEvidence], snapshots: Sequence[Source]
 ) -> LiveState:
-    """Compare the running members with the stopped disks, the snapshots and the revision that the operator has seen."""
-    found = [ahead for member in stopped if (ahead := ahead_of_live(survey, member))]
-    for ahead in found:
+    """Check whether a stopped member, a snapshot or ``--seen-revision`` is ahead of the live cluster.
+
+    Return ``live``, updated with the first conflict found.
+    """
+    disks_ahead = [ahead for member in stopped if (ahead := ahead_of_live(survey, member))]
+    for ahead in disks_ahead:
         if ahead.code == "disk ahead":
             return replace(alive, conflict=ahead.code, text=ahead.text)
     if text := serves_alone(stopped, alive.led):
         return replace(alive, conflict="forced", text=text)
-    for ahead in found:
-        way = f"{alive.way}; or, to give that disk up, move its data dir aside and replace the member"
-        return replace(alive, conflict=ahead.code, text=ahead.text, way=way)
+    for ahead in disks_ahead:
+        advice = (
+            f"{alive.way}; alternatively, to discard that member's data, move its data dir aside and replace the member"
+        )
+        return replace(alive, conflict=ahead.code, text=ahead.text, way=advice)
     served = max(_live(member).revision for member in alive.led)
     names = " and ".join(member.name for member in alive.led)
     for snapshot in snapshots:
         if snapshot.revision > served + IN_FLIGHT:
             text = (
-                f"{snapshot.db} holds revision {snapshot.revision}, and {names}, which serve, come to {served} only (if they "
-                f"were restored from something older on purpose, move that file away)"
+                f"{snapshot.db} is at revision {snapshot.revision}, but the live cluster ({names}) is only at "
+                f"{served} (if you restored older data on purpose, move that file elsewhere)"
             )
             return replace(alive, conflict="snapshot ahead", text=text)
     if survey.seen_revision > served and alive.alive != "led":  # a minority may merely lag
-        text = f"revision {survey.seen_revision} was served, but the running cluster is at revision {served}"
+        text = f"revision {survey.seen_revision} was served earlier, but the live cluster is at revision {served}"
         return replace(alive, conflict="revision ahead", text=text)
     return alive

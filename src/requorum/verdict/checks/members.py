@@ -1,4 +1,4 @@
-"""What there is to say of hosts and members whatever the verdict: damage, clocks, certificates, what runs. Pure."""
+"""Report host and member problems that apply to any verdict, such as damaged files and expired certificates."""
 
 from dataclasses import replace
 
@@ -8,7 +8,6 @@ from requorum.evidence.model import (
     BY_HAND,
     SHORT,
     Fault,
-    LogEvidence,
     MemberEvidence,
     Survey,
     Unknown,
@@ -23,65 +22,71 @@ from requorum.verdict.recovery.start_as_is import unfit
 
 EXPIRES_SOON_DAYS = 14
 KEEP_A_COPY = (
-    "no log ties it to the others any more, and its data could not be compared with theirs: keep a copy of it before it starts, "
-    "or is replaced"
+    "the WAL no longer overlaps the other members' WALs, and the dbs could not be compared; back up this "
+    "member's data before you start or replace it"
 )
-_ASK_CLOCK = ": is the clock right?"
-_NOT_READ: dict[str, FindingCode] = {"log": "wal-not-read", "db": "db-not-read"}
-_MISSING: dict[str, FindingCode] = {"log": "wal-missing", "db": "db-missing"}
-_DAMAGED: dict[str, FindingCode] = {"log": "wal-damaged", "db": "db-damaged"}
+_ASK_CLOCK = "; check the host's clock"
+_NOT_READ: dict[str, FindingCode] = {"WAL": "wal-not-read", "db": "db-not-read"}
+_MISSING: dict[str, FindingCode] = {"WAL": "wal-missing", "db": "db-missing"}
+_DAMAGED: dict[str, FindingCode] = {"WAL": "wal-damaged", "db": "db-damaged"}
 
 
 def not_seen(survey: Survey, member: MemberEvidence) -> bool:
-    """Whether a member's host could not be reached, or its files or settings could not be read: that is no disk without data, and
-    no member that is stopped."""
-    hosts = {host.name for host in survey.hosts if host.unreachable}
+    """Return whether a member's host was unreachable, or its files or settings could not be accessed.
+
+    Such a member must not be treated as empty or as stopped.
+    """
+    unreachable_hosts = {host.name for host in survey.hosts if host.unreachable}
     denied = isinstance(member.db, Unknown) and member.db.code == "denied"
-    lost = member.known_config is None and not member.data_dir and member.known_deployment is not None
-    return not member.reachable or member.host in hosts or denied or lost
+    config_unknown = member.known_config is None and not member.data_dir and member.known_deployment is not None
+    return not member.reachable or member.host in unreachable_hosts or denied or config_unknown
 
 
 def certificate_faults(member: MemberEvidence) -> tuple[tuple[str, str], ...]:
-    """What is wrong with a member's certificates by its host's clock: (level, what)."""
+    """Return the level and text of each problem with a member's certificates, according to its host's clock."""
     return tuple((finding.level, finding.text) for finding in certificate_findings(member))
 
 
 def certificate_findings(member: MemberEvidence, clock_error: float = 0.0) -> list[Finding]:
     """Check a member's TLS certificates against its host's clock, which may be ``clock_error`` seconds ahead.
 
-    If the certificates are in order by the right time, the findings are about the clock.
+    If the certificates are valid at the corrected time, the findings name the clock as the cause.
     """
     findings = _certificates_at(member, member.clock)
-    real = _certificates_at(member, member.clock - clock_error)
-    if any(finding.level == "danger" for finding in real):
+    at_actual_time = _certificates_at(member, member.clock - clock_error)
+    if any(finding.level == "danger" for finding in at_actual_time):
         return findings
-    blame = f"; {member.host}'s clock seems to be {clocks.in_words(clock_error)} the right time: correct it first"
+    clock_hint = (
+        f"; {member.host}'s clock appears to be {clocks.in_words(clock_error)} the actual time, so correct it first"
+    )
     return [
         finding
-        if finding.level != "danger" and real
-        else replace(finding, text=finding.text.removesuffix(_ASK_CLOCK) + blame, name="clocks")
+        if finding.level != "danger" and at_actual_time
+        else replace(finding, text=finding.text.removesuffix(_ASK_CLOCK) + clock_hint, name="clocks")
         for finding in findings
     ]
 
 
 def _certificates_at(member: MemberEvidence, clock: float) -> list[Finding]:
-    out: list[tuple[FindingCode, Level, str]] = []
+    findings: list[tuple[FindingCode, Level, str]] = []
     for certificate in member.certificates:
         name = certificate.path.rsplit("/", 1)[-1]
         days = (certificate.not_after - clock) / 86400
         if certificate.fault:
-            out.append(("certificate-unreadable", "danger", f"certificate {certificate.path}: {certificate.fault}"))
+            findings.append(
+                ("certificate-unreadable", "danger", f"certificate {certificate.path}: {certificate.fault}")
+            )
         elif days < 0:
-            out.append(
+            findings.append(
                 (
                     "certificate-expired",
                     "danger",
-                    f"certificate {name} expired {-days:.1f} days ago: members and clients refuse it",
+                    f"certificate {name} expired {-days:.1f} days ago, so peers and clients reject it",
                 )
             )
         elif certificate.not_before > clock:
             hours = (certificate.not_before - clock) / 3600
-            out.append(
+            findings.append(
                 (
                     "certificate-not-yet-valid",
                     "danger",
@@ -89,146 +94,163 @@ def _certificates_at(member: MemberEvidence, clock: float) -> list[Finding]:
                 )
             )
         elif days < EXPIRES_SOON_DAYS:
-            out.append(("certificate-expiring", "warning", f"certificate {name} expires in {days:.0f} days"))
+            findings.append(("certificate-expiring", "warning", f"certificate {name} expires in {days:.0f} days"))
     return [
         Finding(code=code, level=level, subject=member.name, text=text, name="certificates")
-        for code, level, text in out
+        for code, level, text in findings
     ]
 
 
 def _host_findings(survey: Survey) -> list[Finding]:
-    """Hosts that cannot be reached, and clocks that are apart."""
-    out = [
+    """Return findings for hosts that are unreachable, cannot be inspected, lack Python or have a wrong clock."""
+    findings = [
         Finding(
             code="host-unreachable",
             level="warning",
             subject=host.name,
-            text=f"not reached: {host.unreachable.removeprefix(f'{host.name}: ')}",
+            text=f"unreachable: {host.unreachable.removeprefix(f'{host.name}: ')}",
         )
         for host in survey.hosts
         if host.unreachable
     ]
-    out += [
+    findings += [
         Finding(
             code="host-not-inspected",
             level="warning",
             subject=host.name,
-            text=f"cannot tell what runs there: {host.fault}",
+            text=f"cannot list the host's services: {host.fault}",
         )
         for host in survey.hosts
         if host.fault
     ]
-    out += [
+    findings += [
         Finding(
             code="no-python",
             level="info",
             subject=host.name,
-            text=f"{host.why_bare or 'it has no Python'}: only a recovery reads its db in full (install python3)",
+            text=f"{host.why_bare or 'Python is not installed'}, so the db is read in full only during a recovery; "
+            "install python3",
         )
         for host in survey.hosts
         if not host.python
     ]
-    return [*out, *clocks.findings(survey)]
+    return [*findings, *clocks.findings(survey)]
 
 
 def member_findings(survey: Survey, cluster: ClusterView) -> list[Finding]:
-    out = [*_host_findings(survey), *leftovers.findings(survey), *shutdown_record.findings(survey)]
-    out += [*settings.findings(survey), *versions.upgrades(survey, cluster.counted)]
+    """Return the findings about all hosts and members, including their settings, versions and leftover files."""
+    findings = [*_host_findings(survey), *leftovers.findings(survey), *shutdown_record.findings(survey)]
+    findings += [*settings.findings(survey), *versions.upgrades(survey, cluster.counted)]
     if faults := serious_faults(survey.etcd_version):
         version = survey.etcd_version
         text = (
-            f"etcd {version} has known faults: {'; '.join(faults)}. Upgrade to {mended_in(version)} or newer once the "
-            f"cluster is back"
+            f"etcd {version} has known bugs: {'; '.join(faults)}. Upgrade to {mended_in(version)} or later "
+            "while the cluster is healthy"
         )
-        out.append(Finding(code="known-etcd-bugs", level="warning", subject="cluster", text=text, name="known-faults"))
-    answers = [member.status for member in survey.members if member.status]
-    if denied := next((answer.denied for answer in answers if answer.denied), ""):
-        out.append(
-            Finding(code="auth-enabled", level="info", subject="cluster", text=f"no hashes were compared: {denied}")
+        findings.append(
+            Finding(code="known-etcd-bugs", level="warning", subject="cluster", text=text, name="known-faults")
+        )
+    statuses = [member.status for member in survey.members if member.status]
+    if denied := next((status.denied for status in statuses if status.denied), ""):
+        findings.append(
+            Finding(
+                code="auth-enabled",
+                level="info",
+                subject="cluster",
+                text=f"the members' hashes were not compared: {denied}",
+            )
         )
     for member in survey.members:
-        out += certificate_findings(member, clocks.suspected_error(survey, member.host))
-        supervised = member.known_deployment is not None  # a copied data dir is only read
-        if supervised and member.layout and member.layout.obstacle:
-            text = f"it cannot be recovered as it lies: {member.layout.obstacle}: {member.layout.remedy}"
-            lost = member.readable_db is None or member.wal is None
-            out.append(
+        findings += certificate_findings(member, clocks.suspected_error(survey, member.host))
+        # a copied data dir is never moved, so its layout is irrelevant
+        deployed = member.known_deployment is not None
+        if deployed and member.layout and member.layout.obstacle:
+            text = f"the disk layout prevents recovery: {member.layout.obstacle}; {member.layout.remedy}"
+            files_missing = member.readable_db is None or member.wal is None
+            findings.append(
                 Finding(
                     code="layout-obstacle",
-                    level="danger" if lost else "warning",
+                    level="danger" if files_missing else "warning",
                     subject=member.name,
                     text=text,
                     name="layout",
                 )
             )
         if member.known_deployment and member.known_deployment.fenced_by.startswith(BY_HAND):
-            text = "it is fenced, and cannot start: requorum fence --lift ends that, requorum recover takes it over"
-            out.append(Finding(code="fenced", level="warning", subject=member.name, text=text))
+            text = (
+                "etcd is fenced and cannot start; run `requorum fence --lift` to lift the fence, or recover the "
+                "cluster with `requorum recover`"
+            )
+            findings.append(Finding(code="fenced", level="warning", subject=member.name, text=text))
         if member.hindrance:
-            out.append(
+            findings.append(
                 Finding(
-                    code="start-blocked", level="warning", subject=member.name, text=f"does not run: {member.hindrance}"
+                    code="start-blocked",
+                    level="warning",
+                    subject=member.name,
+                    text=f"etcd is not running: {member.hindrance}",
                 )
             )
         if not_compared(member, survey.untied):
-            out.append(Finding(code="data-not-compared", level="warning", subject=member.name, text=KEEP_A_COPY))
+            findings.append(Finding(code="data-not-compared", level="warning", subject=member.name, text=KEEP_A_COPY))
         if member in cluster.counted and (count := not_found_again(member, survey.untied)):
-            last = "last writes" if may_include_bump(count) else f"last {count} writes"
+            last_writes = "last writes" if may_include_bump(count) else f"last {count} writes"
             text = (
-                f"it lags so far that no log ties it to the others; of its {last} they show no trace: changed or "
-                f"deleted since, unless they were set back. Keep a copy of its data before it starts"
+                f"the member is so far behind that its WAL no longer overlaps the others, and its {last_writes} were "
+                "not found on the other members. Either those keys were changed or deleted later, or the other "
+                "members were rolled back. Back up this member's data before you start it"
             )
-            out.append(Finding(code="writes-not-confirmed", level="info", subject=member.name, text=text))
+            findings.append(Finding(code="writes-not-confirmed", level="info", subject=member.name, text=text))
         if member.reachable or not any(host.unreachable for host in survey.hosts if host.name == member.host):
-            out += _faults(member, unseen=not_seen(survey, member))
+            findings += _faults(member, unseen=not_seen(survey, member))
         if member in cluster.counted and member.wal and member.readable_db:
             reason = unfit(member)
             if reason and not (member.wal.faults and reason.code == "wal-damaged"):
-                swallow = reason.code == "db-ahead-of-wal"
-                text = f"must not start as it is: {reason}"
-                out.append(
+                skips_entries = reason.code == "db-ahead-of-wal"
+                text = f"must not be started as is: {reason}"
+                findings.append(
                     Finding(
-                        code="db-ahead-of-wal" if swallow else "must-not-start",
-                        level="danger" if swallow else "warning",
+                        code="db-ahead-of-wal" if skips_entries else "must-not-start",
+                        level="danger" if skips_entries else "warning",
                         subject=member.name,
                         text=text,
                     )
                 )
         if member.status is None and member.known_process and member.known_process.running:
-            pids = ", ".join(str(pid) if pid else "another container's" for pid in member.known_process.pids)
+            pids = ", ".join(str(pid) if pid else "in another container" for pid in member.known_process.pids)
             ports = ", ".join(str(port) for port in member.known_process.ports)
-            text = f"a live process holds these files (pid {pids}" + (f", ports {ports})" if ports else ")")
-            out.append(
+            text = f"a process has the data files open (pid {pids}" + (f", ports {ports})" if ports else ")")
+            findings.append(
                 Finding(
                     code="process-holds-files",
                     level="warning",
                     subject=member.name,
-                    text=f"{text}; they may change while they are read",
+                    text=f"{text}, so they may change during the survey",
                 )
             )
     alarms = sorted({alarm for member in survey.members if member.readable_db for alarm in member.readable_db.alarms})
-    out += [
-        Finding(code="alarm-active", level="warning", subject="cluster", text=f"alarm raised: {alarm}")
+    findings += [
+        Finding(code="alarm-active", level="warning", subject="cluster", text=f"active alarm: {alarm}")
         for alarm in alarms
     ]
-    return out
+    return findings
 
 
 def _faults(member: MemberEvidence, *, unseen: bool) -> list[Finding]:
-    out: list[Finding] = []
-    if isinstance(member.log, LogEvidence) and member.log.end == SHORT:
+    findings: list[Finding] = []
+    if member.wal and member.wal.end == SHORT:
         text = (
-            f"its log was cut behind entry {member.log.last_index}: the last file ends there, and etcd reserves 64 MB for each. "
-            f"What came behind is unknown"
+            f"the WAL was truncated after entry {member.wal.last_index} (its last file is smaller than the 64 "
+            "MB that etcd preallocates), so later entries may be missing"
         )
-        out.append(Finding(code="wal-truncated", level="warning", subject=member.name, text=text))
-    failing: list[Fault] = []
-    for part, what in (("log", member.log), ("db", member.db)):
-        if isinstance(what, Unknown):
-            if what.unknown and not (part == "log" and isinstance(member.db, Unknown)):
-                unread = unseen or what.code == "changed"
-                text = f"{f'{part} not read' if unread else f'no {part}'}: {what.unknown}"
-                out.append(
+        findings.append(Finding(code="wal-truncated", level="warning", subject=member.name, text=text))
+    io_errors: list[Fault] = []
+    for part, evidence in (("WAL", member.log), ("db", member.db)):
+        if isinstance(evidence, Unknown):
+            if evidence.unknown and (part == "db" or member.readable_db):
+                unread = unseen or evidence.code == "changed"
+                text = f"{f'{part} not read' if unread else f'no {part}'}: {evidence.unknown}"
+                findings.append(
                     Finding(
                         code=_NOT_READ[part] if unread else _MISSING[part],
                         level="warning",
@@ -237,16 +259,19 @@ def _faults(member: MemberEvidence, *, unseen: bool) -> list[Finding]:
                     )
                 )
             continue
-        for fault in what.faults[:3]:
+        for fault in evidence.faults[:3]:
             name = fault.path.rsplit("/", 1)[-1]
-            where = f", entry {fault.index}" if fault.index else ""
-            text = f"{part} damaged: {name} at byte {fault.offset}{where}: {fault.detail}"
-            out.append(Finding(code=_DAMAGED[part], level="warning", subject=member.name, text=text))
-        if len(what.faults) > 3:
-            text = f"{part}: {len(what.faults) - 3} more damaged places"
-            out.append(Finding(code=_DAMAGED[part], level="warning", subject=member.name, text=text))
-        failing += [fault for fault in what.faults if fault.kind == "unreadable"]
-    if failing:
-        text = "its disk reports errors (see dmesg and SMART): do not trust it with data until you know why"
-        out.append(Finding(code="disk-io-errors", level="danger", subject=member.name, text=text))
-    return out
+            entry = f", entry {fault.index}" if fault.index else ""
+            text = f"{part} damaged: {name} at byte {fault.offset}{entry}: {fault.detail}"
+            findings.append(Finding(code=_DAMAGED[part], level="warning", subject=member.name, text=text))
+        if len(evidence.faults) > 3:
+            text = f"{part} damaged in {len(evidence.faults) - 3} more places"
+            findings.append(Finding(code=_DAMAGED[part], level="warning", subject=member.name, text=text))
+        io_errors += [fault for fault in evidence.faults if fault.kind == "unreadable"]
+    if io_errors:
+        text = (
+            "the disk returns I/O errors; do not store data on it until you have found the cause (check dmesg and "
+            "SMART)"
+        )
+        findings.append(Finding(code="disk-io-errors", level="danger", subject=member.name, text=text))
+    return findings

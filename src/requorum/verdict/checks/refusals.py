@@ -1,4 +1,4 @@
-"""Reasons that forbid carrying out a verdict, whatever the disks allow."""
+"""Find conditions that block a recovery even if the data is recoverable."""
 
 from collections.abc import Sequence
 
@@ -13,16 +13,19 @@ from requorum.verdict.codes import Refusal
 
 
 def refusals(survey: Survey, cluster: ClusterView, kind: str) -> tuple[Refusal, Refusal]:
-    """Why nothing may be done and what to change, then the same for a rebuild alone; what lives is left alone anyway."""
+    """Return the refusal for the verdict's own action, and the refusal for a rebuild.
+
+    An empty :class:`Refusal` means that the action is allowed. Both are empty if the cluster needs no recovery.
+    """
     if kind in (model.HEALTHY, model.REPLACE_MEMBERS):
         return Refusal(), Refusal()
-    told = [member for member in cluster.counted if member.name not in cluster.db_checks.contradicted]
-    rebuild = _wrong_version(survey, told, as_is=False)
-    programs = _wrong_version(survey, told, as_is=True) if kind == model.START_AS_IS else rebuild
-    if always := leftovers.refusal(survey):
-        refusal = Refusal(code="open-files-displaced", text=always)
+    trusted = [member for member in cluster.counted if member.name not in cluster.db_checks.contradicted]
+    rebuild_refusal = _wrong_version(survey, trusted, as_is=False)
+    version_refusal = _wrong_version(survey, trusted, as_is=True) if kind == model.START_AS_IS else rebuild_refusal
+    if displaced_files := leftovers.refusal(survey):
+        refusal = Refusal(code="open-files-displaced", text=displaced_files)
         return refusal, refusal
-    return settings.coded_refusal(survey, survey.members) or programs, rebuild
+    return settings.coded_refusal(survey, survey.members) or version_refusal, rebuild_refusal
 
 
 def _wrong_version(survey: Survey, members: Sequence[MemberEvidence], *, as_is: bool) -> Refusal:

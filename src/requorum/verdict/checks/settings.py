@@ -1,7 +1,7 @@
-"""Settings that do harm at the next start: what the operator must know of them, and when nothing may begin while they stand.
+"""Report etcd settings that would cause harm at the next start, and refuse recovery for the most dangerous ones.
 
-Some do harm whatever the disks hold (:class:`~requorum.deployments.config.Hazard`, found with the configuration); others only
-with this program, this db, or on a disk that is empty while others are not. Pure.
+Some settings are always harmful (see :class:`~requorum.deployments.config.Hazard`). Others depend on the etcd
+version, on the db size, or on the data dir being empty while other members have data.
 """
 
 from collections.abc import Sequence
@@ -20,36 +20,41 @@ from requorum.verdict.codes import Refusal
 from requorum.verdict.model import Finding
 
 KNOWN_MINORS = ("3.4", "3.5", "3.6", "3.7")
-"""The versions of etcd whose flags are known."""
+"""The minor versions of etcd for which requorum has a list of flags."""
 NEAR = 0.95
-"""So full of its quota a db is told to be nearly full."""
+"""The fraction of the quota at which a db is reported as nearly full."""
 _MIB = 1 << 20
 
 
 def findings(survey: Survey) -> list[Finding]:
-    """What the settings of every member would do at its next start."""
-    found: list[Finding] = []
+    """Return findings for the settings that would cause problems at each member's next start."""
+    results: list[Finding] = []
     for member in survey.members:
-        config = member.config
-        if not isinstance(config, MemberConfig):
+        config = member.known_config
+        if config is None:
             continue
         for hazard in _as_read_by(config, program_of(member, survey)).hazards:
             text = f"{hazard.where}: {hazard.setting}: {hazard.effect}; {hazard.remedy}"
-            found.append(
+            results.append(
                 Finding(code="hazardous-setting", level=hazard.level, subject=member.name, text=text, name=hazard.kind)
             )
-        found += [*_unknown(member, config, survey), *_quota(member, config), *_impostor(member, config, survey)]
+        results += [*_unknown(member, config, survey), *_quota(member, config), *_impostor(member, config, survey)]
         if member.unresolved:
-            text = f"from {member.host}, names of its configuration do not resolve: {', '.join(member.unresolved)}"
+            text = (
+                f"host names in the etcd configuration do not resolve on {member.host}: {', '.join(member.unresolved)}"
+            )
             needed = set(member.unresolved) & reached_at(survey)
-            found.append(
+            results.append(
                 Finding(code="unresolved-name", level="danger" if needed else "info", subject=member.name, text=text)
             )
-    return found
+    return results
 
 
 def reached_at(survey: Survey) -> set[str]:
-    """The hosts that members are reached at: a name in a configuration that is nobody's any more hinders nothing."""
+    """Return the host names in the members' own peer URLs and client endpoints.
+
+    Only these names must resolve. Other names in a configuration may be obsolete.
+    """
     urls = [
         url
         for member in survey.members
@@ -60,55 +65,64 @@ def reached_at(survey: Survey) -> set[str]:
 
 
 def refusal(survey: Survey, members: Sequence[MemberEvidence]) -> tuple[str, str]:
-    """Return the text and the hint of :func:`coded_refusal`; both are empty if there is none."""
-    found = coded_refusal(survey, members)
-    return (found.text, found.hint) if found else ("", "")
+    """Return the message and hint for the first setting that blocks a recovery, or two empty strings."""
+    blocker = coded_refusal(survey, members)
+    return (blocker.text, blocker.hint) if blocker else ("", "")
 
 
 def coded_refusal(survey: Survey, members: Sequence[MemberEvidence]) -> Refusal | None:
-    """Return the first setting that forbids a recovery to start these members."""
+    """Return a refusal for the first setting that prevents ``members`` from being started safely, or None."""
     for member in members:
-        config = member.config
-        if not isinstance(config, MemberConfig):
+        config = member.known_config
+        if config is None:
             continue
         for hazard in _as_read_by(config, program_of(member, survey)).hazards:
             if hazard.refuses:
-                hint = f"{hazard.remedy} ({hazard.where}), on {member.host}, then type the command again"
+                hint = f"on {member.host}, {hazard.remedy} ({hazard.where}), then rerun the command"
                 text = f"{member.name}: {hazard.where} has {hazard.setting}: {hazard.effect}"
                 return Refusal(code="hazardous-setting", text=text, hint=hint)
         version = program_of(member, survey)
         for setting in _not_defined(config, version):
             if setting.known_in:
                 text = (
-                    f"{member.name}: etcd {version} does not start with {setting.spelled} ({setting.where}), which it does "
-                    f"not know ({_known_to(setting, version)})"
+                    f"{member.name}: etcd {version} will not start with the unknown setting {setting.spelled} "
+                    f"in {setting.where} ({_known_to(setting, version)})"
                 )
-                hint = f"take it out there, or bring a version that knows it, on {member.host}, then type the command again"
+                hint = (
+                    f"on {member.host}, remove the setting or install an etcd version that supports it, then rerun "
+                    "the command"
+                )
                 return Refusal(code="unknown-flag", text=text, hint=hint)
     return None
 
 
 def is_unknown_to(setting: Setting, version: str) -> bool:
-    """Return whether an etcd version certainly lacks a setting."""
+    """Return whether etcd ``version`` is known not to support ``setting``."""
     minor = minor_of(version)
     return minor in KNOWN_MINORS and (minor not in setting.known_in or bool(_added_later(setting, version)))
 
 
 def _added_later(setting: Setting, version: str) -> str:
-    """Return the later patch release of ``version`` that added a setting; empty if there is none, or no patch number."""
-    own = numbers(version)
-    return next((new for new in setting.added_in if own[:2] == numbers(new)[:2] < own < numbers(new)), "")
+    """Return the later patch release of ``version`` that added ``setting``.
+
+    Return an empty string if there is no such release, or if ``version`` has no patch number.
+    """
+    current = numbers(version)
+    return next(
+        (release for release in setting.added_in if current[:2] == numbers(release)[:2] < current < numbers(release)),
+        "",
+    )
 
 
 def _as_read_by(config: MemberConfig, version: str) -> MemberConfig:
-    """Drop the hazards about invalid values of settings that this version never reads."""
+    """Return ``config`` without the hazards for settings that etcd ``version`` never reads."""
     unread = {setting.name for setting in config.settings if setting.known_in and is_unknown_to(setting, version)}
     return replace(config, hazards=tuple(hazard for hazard in config.hazards if hazard.flag not in unread))
 
 
 def _not_defined(config: MemberConfig, version: str) -> list[Setting]:
-    """The flags and feature gates that a version does not know: it refuses to start with one."""
-    gates = minor_of(version) not in ("3.4", "3.5")  # before that, the setting itself is unknown
+    """Return the configured flags and feature gates that etcd ``version`` rejects at startup as unknown."""
+    gates = minor_of(version) not in ("3.4", "3.5")  # before 3.6, --feature-gates itself is the unknown flag
     return [
         setting
         for setting in config.settings
@@ -118,68 +132,67 @@ def _not_defined(config: MemberConfig, version: str) -> list[Setting]:
 
 def _known_to(setting: Setting, version: str) -> str:
     if release := _added_later(setting, version):
-        return f"etcd {release} added it"
+        return f"added in etcd {release}"
     minors = setting.known_in
-    return (
-        f"etcd {', '.join(minors)} {'does' if len(minors) == 1 else 'do'}" if minors else "no version known here does"
-    )
+    return f"supported by etcd {', '.join(minors)}" if minors else "not supported by any known etcd version"
 
 
 def _unknown(member: MemberEvidence, config: MemberConfig, survey: Survey) -> list[Finding]:
     version = program_of(member, survey)
-    found = [
+    results = [
         Finding(
             code="unknown-flag",
             level="danger",
             subject=member.name,
-            text=f"{setting.where}: etcd {version} does not know {setting.spelled} and does not start with it "
+            text=f"{setting.where}: etcd {version} will not start with the unknown setting {setting.spelled} "
             f"({_known_to(setting, version)})",
         )
         for setting in _not_defined(config, version)
     ]
-    passed_over = [
+    ignored = [
         f"{setting.spelled.partition('=')[0].rstrip(':')} ({setting.where})"
         for setting in config.settings
         if setting.by in ("variable", "key") and setting.known_in and is_unknown_to(setting, version)
     ]
-    if passed_over:
-        text = f"etcd {version} passes over settings that it does not know: {', '.join(passed_over)}"
-        found.append(Finding(code="ignored-setting", level="info", subject=member.name, text=text))
-    return found
+    if ignored:
+        text = f"etcd {version} ignores these unknown settings: {', '.join(ignored)}"
+        results.append(Finding(code="ignored-setting", level="info", subject=member.name, text=text))
+    return results
 
 
 def _quota(member: MemberEvidence, config: MemberConfig) -> list[Finding]:
-    """A db that is over its quota: etcd raises NOSPACE at the first write, and takes none any more."""
-    if member.readable_db is None or config.quota <= 0 or member.readable_db.total_size < config.quota * NEAR:
+    """Return a finding if the db has reached its quota or is close to it."""
+    db = member.readable_db
+    if db is None or config.quota <= 0 or db.total_size < config.quota * NEAR:
         return []
-    places = [
+    origins = [
         f"{setting.where}: {setting.spelled.rstrip(':')}"
         for setting in config.settings
         if setting.name == "quota-backend-bytes"
     ]
-    named = places[-1] if places else "no quota-backend-bytes is set, so etcd's default holds"
-    sizes = f"its db has {member.readable_db.total_size // _MIB} MiB, the quota is {config.quota // _MIB} MiB"
-    if member.readable_db.total_size >= config.quota:
-        text = f"{named}: {sizes}: etcd raises NOSPACE at the first write and then takes none; raise the quota, or defragment"
+    origin = origins[-1] if origins else "etcd's default for quota-backend-bytes"
+    usage = f"the db uses {db.total_size // _MIB} MiB of its {config.quota // _MIB} MiB quota ({origin})"
+    if db.total_size >= config.quota:
+        text = (
+            f"{usage}, so etcd will raise NOSPACE at the first write and reject writes; raise the quota or defragment"
+        )
         return [Finding(code="quota-exceeded", level="danger", subject=member.name, text=text)]
-    return [
-        Finding(code="quota-nearly-full", level="warning", subject=member.name, text=f"{named}: {sizes}: nearly full")
-    ]
+    return [Finding(code="quota-nearly-full", level="warning", subject=member.name, text=f"{usage} and is nearly full")]
 
 
 def _impostor(member: MemberEvidence, config: MemberConfig, survey: Survey) -> list[Finding]:
-    """An empty dir beside others' data, and a configuration that says "new": what starts there begins a cluster."""
+    """Return a finding if starting an empty member would bootstrap a new cluster while other members have data."""
     empty = member.readable_db is None and member.wal is None
     empty = empty and member.layout is not None and member.layout.used == 0 and member.reachable
     others = [other.name for other in survey.members if other.readable_db or other.wal]
     if not empty or not others or config.state != "new":
         return []
     alone = len([peer for peer in config.initial_cluster.split(",") if peer.strip()]) < 2
-    places = [setting.where for setting in config.settings if setting.name == "initial-cluster-state"]
-    where = f"{places[-1]}: initial-cluster-state=new" if places else "initial-cluster-state is new, etcd's default,"
-    hold = "holds" if len(others) == 1 else "hold"
+    origins = [setting.where for setting in config.settings if setting.name == "initial-cluster-state"]
+    origin = origins[-1] if origins else "etcd's default"
+    peers = "on its own" if alone else "with any other empty member"
     text = (
-        f"{where} over an empty {config.data_dir}, while {', '.join(others)} {hold} data: an etcd that is started there "
-        f"founds a new cluster" + (" of its own" if alone else " together with any other member whose dir is empty")
+        f"if started, this member would bootstrap a new cluster {peers}: {config.data_dir} is empty and "
+        f"initial-cluster-state is 'new' ({origin}); the existing data is on {', '.join(others)}"
     )
     return [Finding(code="would-bootstrap", level="danger" if alone else "warning", subject=member.name, text=text)]

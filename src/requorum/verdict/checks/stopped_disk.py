@@ -1,10 +1,9 @@
-"""Decide whether the disk of a member that does not serve is ahead of the running cluster.
+"""Decide whether a member that is not serving has data that the live cluster lacks.
 
-A running quorum can lack acknowledged writes: its disks may have been wiped, rolled back or restored. The disk of a member that
-is down may then be the last copy, so the verdict and every procedure that would set that disk aside ask this one rule.
+A running quorum can lack acknowledged writes if its disks were wiped, rolled back or restored. A stopped member may
+then have the last copy. The verdict and every procedure that would set its data aside share this check.
 
-Only committed data counts. A member that lags is not ahead, and neither is an uncommitted tail: every leader that crashes leaves
-one.
+Only committed data counts. An uncommitted WAL tail is normal after a leader crashes.
 """
 
 from collections.abc import Sequence
@@ -19,12 +18,16 @@ from requorum.evidence.timelines import fork_of, known_commit, of_one_log, resto
 from requorum.verdict.cluster.wal_checks import runs_now
 
 IN_FLIGHT = 16
-"""Revisions by which members that are asked one after the other may differ while they take writes."""
+"""The revision difference that is tolerated between members, because writes continue while they are queried."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Ahead:
-    """How a disk is ahead. ``text`` names the member; ``detail`` says the same after "keep the member's disk"."""
+    """Evidence that a member's disk is, or may be, ahead of the live cluster.
+
+    - ``text``: a complete message that names the member.
+    - ``detail``: the reason alone, worded to follow "keep NAME's disk: ".
+    """
 
     code: Literal["disk ahead", "disk may be ahead", "forced"]
     text: str
@@ -33,7 +36,7 @@ class Ahead:
 
 @dataclass(frozen=True, slots=True)
 class _Running:
-    """The members that answer with a leader, and their answers."""
+    """The members that report a leader, and their statuses."""
 
     members: Sequence[MemberEvidence]
     answers: Sequence[LiveEvidence]
@@ -44,11 +47,11 @@ class _Running:
 
     @property
     def revision(self) -> int:
-        return max(live.revision for live in self.answers)
+        return max(status.revision for status in self.answers)
 
     @property
     def commit(self) -> int:
-        return max(live.raft_index for live in self.answers)
+        return max(status.raft_index for status in self.answers)
 
     @property
     def logs(self) -> list[LogEvidence]:
@@ -56,48 +59,53 @@ class _Running:
 
     @property
     def recorded_restore(self) -> int:
-        """The revision that requorum rebuilt this cluster from, if every one of them keeps the run's record; else 0."""
-        clusters = {live.cluster_id for live in self.answers} - {0}
-        kept = [member.leftovers.runs if member.leftovers else () for member in self.members]
+        """The revision from which requorum rebuilt this cluster, or 0 unless every serving member has a record of it."""
+        clusters = {status.cluster_id for status in self.answers} - {0}
+        runs_by_member = [member.leftovers.runs if member.leftovers else () for member in self.members]
         return min(
-            max((run.source_revision for run in runs if run.rebuilt_cluster_id in clusters), default=0) for runs in kept
+            max((run.source_revision for run in runs if run.rebuilt_cluster_id in clusters), default=0)
+            for runs in runs_by_member
         )
 
     @property
     def restored_at(self) -> int:
-        """The revision at which this cluster was restored. Without a record it is a lower bound, which compaction can lower."""
+        """The revision at which this cluster was restored.
+
+        Without a record of the rebuild, this is only a lower bound, and it can decrease after a compaction.
+        """
         return max(self.recorded_restore, restored_at(self.members))
 
     @property
     def ids(self) -> set[int]:
-        """The members that they know of; empty if they could not be asked."""
-        return {peer.id for live in self.answers for peer in live.members}
+        """The IDs in the live cluster's member list. Empty if the list could not be fetched."""
+        return {peer.id for status in self.answers for peer in status.members}
 
 
 def ahead_of_live(survey: Survey, member: MemberEvidence, *, estimate: bool = True) -> Ahead | None:
-    """Return how ``member``'s disk is ahead of the members that answer with a leader, or None if nothing suggests that.
+    """Return evidence that ``member``'s disk is ahead of the live cluster, or None if there is none.
 
-    ``estimate``: also count a disk that is past the revision at which the running cluster was restored. Once the rebuild
-    is cleaned up, that revision is only known as a lower bound, which can drop when the cluster compacts its history.
+    With ``estimate``, also report a disk that has writes after the revision at which the live cluster was restored.
+    Once
+    the rebuild has been cleaned up, only a lower bound on that revision is known, and compaction can decrease it.
     """
-    led = [(one, one.status) for one in survey.members if one.status and one.status.leader]
-    if not led or any(one.name == member.name for one, _ in led):
+    serving = [(peer, peer.status) for peer in survey.members if peer.status and peer.status.leader]
+    if not serving or any(peer.name == member.name for peer, _ in serving):
         return None
-    running = _Running([one for one, _ in led], [live for _, live in led])
+    running = _Running([peer for peer, _ in serving], [status for _, status in serving])
     diverged = _diverged(survey, member, running)
     if _of_another_cluster(member, running):
-        past = _past_the_restore(member, running) if estimate else 0
+        writes_since_restore = _past_the_restore(member, running) if estimate else 0
         if diverged:
-            return _diverged(survey, member, running, past)
-        return _other_cluster_ahead(member, running, past)
+            return _diverged(survey, member, running, writes_since_restore)
+        return _other_cluster_ahead(member, running, writes_since_restore)
     if diverged and not any(of_one_log(member, other, survey.forks) for other in running.members):
         return diverged  # the fork point is in WAL files that were purged
     forks = [index for other in running.members if (index := fork_of(member, other, survey.forks))]
     ahead = _commit_ahead(member, running, forks) or _revision_ahead(member, running)
     if ahead and runs_now(member) and member.status is None and not forks:
-        later = "its etcd runs but does not answer, and may have replicated writes since the others did"
+        caveat = "its etcd is running but not responding, and may have replicated writes after the others were queried"
         ahead = diverged or _suspected(
-            member, "disk may be ahead", f"{ahead.detail}; {later}: stop it, then survey again"
+            member, "disk may be ahead", f"{ahead.detail}; {caveat}; stop that etcd and rerun the survey"
         )
     return (
         _forked_by_force(member, running, forks)
@@ -109,106 +117,114 @@ def ahead_of_live(survey: Survey, member: MemberEvidence, *, estimate: bool = Tr
 
 
 def _of_another_cluster(member: MemberEvidence, running: _Running) -> bool:
-    """Return whether the WAL's cluster ID, or without a WAL the db's member IDs, are not the running cluster's."""
+    """Return whether the disk belongs to a cluster other than the live one.
+
+    Compare the cluster ID in the WAL or, if there is no WAL, the member IDs in the db.
+    """
     if member.wal:
-        return member.wal.cluster_id not in {0, *(live.cluster_id for live in running.answers)}
-    named = {peer.id for peer in member.readable_db.peers} if member.readable_db else set()
-    return bool(named and running.ids) and not named & running.ids
+        return member.wal.cluster_id not in {0, *(status.cluster_id for status in running.answers)}
+    db_member_ids = {peer.id for peer in member.readable_db.peers} if member.readable_db else set()
+    return bool(db_member_ids and running.ids) and not db_member_ids & running.ids
 
 
-def _diverged(survey: Survey, member: MemberEvidence, running: _Running, past: int = 0) -> Ahead | None:
-    """Find writes that the running cluster lost before it continued, so that the disk only seems to lag."""
+def _diverged(survey: Survey, member: MemberEvidence, running: _Running, writes_since_restore: int = 0) -> Ahead | None:
+    """Detect a disk that appears to lag but has writes that the live cluster lost in a rollback or restore."""
     writes = held_alone(member, survey.untied)
     if not writes:
         return None
-    writes = max(writes, past)
-    lack = "serves, lacks" if len(running.members) == 1 else "serve, lack"
-    return Ahead(
-        code="disk ahead",
-        text=f"{member.name}'s disk holds {at_most(writes)} that {running.names}, which {lack}: set back, or restored "
-        f"from something older, and gone on since",
-        detail=f"it holds {at_most(writes)} that those that serve lack: they were set back, or restored from something "
-        f"older",
+    writes = max(writes, writes_since_restore)
+    detail = (
+        f"has {at_most(writes)} that the live cluster ({running.names}) lacks; the cluster kept running after being "
+        "rolled back or restored from older data"
     )
+    return Ahead(code="disk ahead", text=f"{member.name}'s disk {detail}", detail=f"the disk {detail}")
 
 
 def _past_the_restore(member: MemberEvidence, running: _Running) -> int:
-    """Return an upper bound of the disk's writes after the revision at which the running cluster was restored, or 0 if none of
-    them is committed."""
-    began, db = running.restored_at, member.db
-    if not (began and member.wal and isinstance(db, DbEvidence) and db.sound):
+    """Return an upper bound on the disk's writes after the revision at which the live cluster was restored.
+
+    Return 0 if none of those writes is committed.
+    """
+    restore_revision, db = running.restored_at, member.sound_db
+    if not (restore_revision and member.wal and db):
         return 0
-    return writes_after(member, began) if _committed_revision(member, db) > began else 0
+    return writes_after(member, restore_revision) if _committed_revision(member, db) > restore_revision else 0
 
 
 def _committed_revision(member: MemberEvidence, db: DbEvidence) -> int:
-    """Return the db's revision plus the committed writes that it has not applied yet, if their replay is exact."""
+    """Return the db's revision, plus its committed but unapplied writes if the WAL replay counted them exactly."""
     if member.replay is None or member.replay.doubts:
         return db.revision
     return db.revision + count(within(member.replay.writes, 0, known_commit(member)))
 
 
-def _other_cluster_ahead(member: MemberEvidence, running: _Running, past: int) -> Ahead | None:
-    """Compare by revision, since indexes of two clusters are unrelated. A cluster rebuilt from this disk is not behind it."""
-    held = _exact_revision(member)
-    if past:
+def _other_cluster_ahead(member: MemberEvidence, running: _Running, writes_since_restore: int) -> Ahead | None:
+    """Check whether a disk from another cluster may be ahead of the live one.
+
+    Revisions are compared because the indexes of two clusters are unrelated. A cluster that was rebuilt from this disk
+    does not count as behind it.
+    """
+    revision = _exact_revision(member)
+    if writes_since_restore:
         return _suspected(
             member,
             "disk may be ahead",
-            f"it may hold {at_most(past)} that the running cluster lacks: that cluster was restored at revision "
-            f"{running.restored_at}"
-            + ("" if running.recorded_restore else " or later, and the exact revision is unknown"),
+            (
+                f"the disk may have {at_most(writes_since_restore)} that the live cluster lacks; that cluster was restored at "
+                f"revision {running.restored_at}"
+            )
+            + ("" if running.recorded_restore else " or later (the exact revision is unknown)"),
         )
-    if held <= running.revision:
+    if revision <= running.revision:
         return None
-    number = f" (id {member.wal.cluster_id:x})" if member.wal else ""
+    id_note = f" (ID {member.wal.cluster_id:x})" if member.wal else ""
     return _suspected(
         member,
         "disk may be ahead",
-        f"it is of another cluster{number} than what serves, and holds revision {held}; those that serve are at "
-        f"{running.revision} only: were they restored from something older, or founded beside it?",
+        f"the disk belongs to another cluster{id_note} and is at revision {revision}, but the live cluster is only "
+        f"at {running.revision} and may have been restored from older data or bootstrapped separately",
     )
 
 
 def _exact_revision(member: MemberEvidence) -> int:
-    """Return the db's revision, or that after replaying the WAL if the replay is exact."""
-    tail = member.replay.revision if member.replay and not member.replay.doubts else 0
-    return max(member.readable_db.revision if member.readable_db else 0, tail)
+    """Return the revision after WAL replay if it is known exactly, or else the db's revision."""
+    replayed = member.replay.revision if member.replay and not member.replay.doubts else 0
+    return max(member.readable_db.revision if member.readable_db else 0, replayed)
 
 
 def _forked_by_force(member: MemberEvidence, running: _Running, forks: Sequence[int]) -> Ahead | None:
-    """Find a WAL that diverges from the running members' and ends with more voters than they know."""
-    log, most = member.log, max(len(live.members) for live in running.answers)
-    if not (forks and isinstance(log, LogEvidence) and log.voter_sets and len(log.voter_sets[-1].voters) > most > 0):
+    """Detect ``--force-new-cluster`` from a WAL that diverges from the live cluster and lists more voters than it has."""
+    wal, live_size = member.wal, max(len(status.members) for status in running.answers)
+    if not (forks and wal and wal.voter_sets and len(wal.voter_sets[-1].voters) > live_size > 0):
         return None
-    tells = (
-        f"tells another history of more members from entry {min(forks)} on (at most {_writes(member, min(forks))} writes): "
-        f"was it forced (--force-new-cluster)?"
+    text = (
+        f"the live {len(running.ids)}-member cluster ({running.names}) may have been started with --force-new-cluster: "
+        f"{member.name}'s WAL lists more members and diverges at entry {min(forks)}, with at most "
+        f"{_writes(member, min(forks))} writes since"
     )
-    serve = f"{running.names} serve{'s' if len(running.members) == 1 else ''} as a cluster of {len(running.ids)}"
-    return Ahead(code="forced", text=f"{serve}, and {member.name}'s disk {tells}", detail=f"{serve}, and it {tells}")
+    return Ahead(code="forced", text=text, detail=text)
 
 
 def _commit_ahead(member: MemberEvidence, running: _Running, forks: Sequence[int]) -> Ahead | None:
-    """Find entries that the disk proves to be committed, and that the running members lack or have overwritten."""
+    """Detect committed entries on the disk that the live cluster lacks or has overwritten."""
     committed = known_commit(member)
-    reached = max([running.commit, *(log.last_index for log in running.logs)])
+    reached = max([running.commit, *(wal.last_index for wal in running.logs)])
     first = min([*forks, reached + 1])
     if committed < first:
         return None
-    what = f"entries {first} to {committed}" if committed > first else f"entry {committed}"
+    entries = f"entries {first} to {committed}" if committed > first else f"entry {committed}"
     return Ahead(
         code="disk ahead",
-        text=f"{member.name}'s disk is ahead of what serves: it proves {what} to be committed (at most "
-        f"{_writes(member, first)} writes), and {running.names}, which serve, have lost them",
-        detail=f"it shows that entry {committed} was committed, and those that serve lack entry {first}",
+        text=f"{member.name} is ahead of the live cluster ({running.names}), which has lost committed {entries} "
+        f"(at most {_writes(member, first)} writes)",
+        detail=f"the disk records entry {committed} as committed, but the live cluster lacks entry {first}",
     )
 
 
 def _revision_ahead(member: MemberEvidence, running: _Running) -> Ahead | None:
-    """Find a trustworthy db whose revision is ahead by more than writes in flight can explain."""
-    db = member.db
-    if not isinstance(db, DbEvidence) or not db.sound or db.revision <= running.revision + IN_FLIGHT:
+    """Detect a trusted db that is further ahead of the live cluster than in-flight writes can explain."""
+    db = member.sound_db
+    if db is None or db.revision <= running.revision + IN_FLIGHT:
         return None
     if running.ids and not running.ids & {peer.id for peer in db.peers}:
         return None
@@ -216,8 +232,8 @@ def _revision_ahead(member: MemberEvidence, running: _Running) -> Ahead | None:
         return None
     return Ahead(
         code="disk ahead",
-        text=f"{member.name}'s disk is ahead of what serves: its db holds revision {db.revision}, and {running.names}, which "
-        f"serve, have lost what is beyond {running.revision}",
+        text=f"{member.name} is ahead of the live cluster ({running.names}): its db is at revision "
+        f"{db.revision}, but the cluster is at {running.revision} and has lost the later writes",
         detail=_higher_index(db.applied_index, running)
         if db.applied_index > running.commit
         else _higher_revision(db.revision, running),
@@ -225,31 +241,35 @@ def _revision_ahead(member: MemberEvidence, running: _Running) -> Ahead | None:
 
 
 def _higher_index(index: int, running: _Running) -> str:
-    return f"it shows that entry {index} was committed, and those that serve have committed {running.commit} only"
+    return f"the disk records entry {index} as committed, but the live cluster's commit index is only {running.commit}"
 
 
 def _higher_revision(revision: int, running: _Running) -> str:
-    return f"its db is at revision {revision}, and those that serve are at {running.revision} only"
+    return f"the db is at revision {revision}, but the live cluster is only at {running.revision}"
 
 
 def _unconfirmed(member: MemberEvidence, running: _Running, forks: Sequence[int]) -> Ahead | None:
-    """Find any higher index or revision, even in a damaged file. A member that runs is exempt: it may have advanced since the
-    others were asked."""
+    """Detect any index or revision above the live cluster's, even in a damaged file.
+
+    A running member is exempt, because it may have advanced after the other members were queried.
+    """
     if runs_now(member):
         return None
-    log = member.wal if member.wal else None
-    db = member.readable_db if member.readable_db else None
-    committed = max(log.commit if log else 0, db.applied_index if db else 0)
+    wal, db = member.wal, member.readable_db
+    committed = max(wal.commit if wal else 0, db.applied_index if db else 0)
     if forks and min(forks) <= committed:
-        detail = f"it shows that entry {min(forks)} was committed, and those that serve have another entry there"
+        detail = (
+            f"the disk records entry {min(forks)} as committed, but the live cluster has a different entry at that "
+            "index"
+        )
         return _suspected(member, "disk may be ahead", detail)
     pending = not forks and _in_running_wal(member, committed, running)
     if committed > running.commit and not pending:
         return _suspected(member, "disk may be ahead", _higher_index(committed, running))
-    applied = max(live.applied_index or live.raft_index for live in running.answers)
+    applied = max(status.applied_index or status.raft_index for status in running.answers)
     unapplied = max(db.applied_index - applied, 0) if db and pending else 0
     revision = db.revision if db else 0
-    if log and not log.cluster_id:  # it may be another cluster's
+    if wal and not wal.cluster_id:  # a WAL without a cluster ID may belong to another cluster
         revision = _exact_revision(member)
     if revision > running.revision + unapplied:
         return _suspected(member, "disk may be ahead", _higher_revision(revision, running))
@@ -257,32 +277,35 @@ def _unconfirmed(member: MemberEvidence, running: _Running, forks: Sequence[int]
 
 
 def _in_running_wal(member: MemberEvidence, index: int, running: _Running) -> bool:
-    """Return whether the most up-to-date running WAL has the member's entry ``index``, with the same term.
+    """Return whether the live cluster's most up-to-date WAL has the member's entry ``index``, with the same term.
 
-    Followers learn of a commit after their leader, so the disk of a leader that has just crashed is briefly ahead of their
-    answers without having anything that they lack.
+    Followers learn of a commit after the leader does. A leader that has just crashed can therefore have a higher commit
+    index than they report, even though they have all of its committed entries.
     """
-    newest = max(running.logs, key=lambda log: log.last, default=None)
+    newest = max(running.logs, key=lambda wal: wal.last, default=None)
     if newest is None or member.wal is None:
         return False
-    terms = [[run.term for run in log.runs if run.first <= index <= run.last] for log in (member.wal, newest)]
+    terms = [
+        [entries.term for entries in wal.runs if entries.first <= index <= entries.last] for wal in (member.wal, newest)
+    ]
     return bool(terms[0]) and terms[0] == terms[1]
 
 
 def _voters_unknown(member: MemberEvidence, running: _Running) -> Ahead | None:
-    """Find a running cluster that knows neither the member nor a majority of the voters in its WAL."""
-    log, known = member.log, running.ids
-    if runs_now(member) or not isinstance(log, LogEvidence) or not known or not log.voter_sets:
+    """Detect a live cluster whose member list includes neither this member nor a majority of the voters in its WAL."""
+    wal, live_ids = member.wal, running.ids
+    if runs_now(member) or wal is None or not live_ids or not wal.voter_sets:
         return None
-    voters = log.voter_sets[-1].voters
-    if log.member_id in known or log.member_id not in voters or 2 * len(known & set(voters)) > len(voters):
+    voters = wal.voter_sets[-1].voters
+    if wal.member_id in live_ids or wal.member_id not in voters or 2 * len(live_ids & set(voters)) > len(voters):
         return None
     return _suspected(
         member,
         "forced",
-        f"its log names {len(voters)} voters, and the cluster that serves has {len(known)} "
-        f"{'member' if len(known) == 1 else 'members'} and does not know it; was it forced (--force-new-cluster) or restored "
-        f"beside the others? Compare them before anything else: requorum survey DATA-DIR…",
+        f"the WAL lists {len(voters)} voters, but the live cluster has {len(live_ids)} "
+        f"{'member' if len(live_ids) == 1 else 'members'} and does not include this one. That cluster may have "
+        "been started with --force-new-cluster or restored separately. First compare the data dirs with "
+        "`requorum survey DATA-DIR…`",
     )
 
 
@@ -291,9 +314,9 @@ def _suspected(member: MemberEvidence, code: Literal["disk may be ahead", "force
 
 
 def _writes(member: MemberEvidence, first: int) -> int:
-    """At most so many writes are in a member's log from an entry on."""
-    log = member.log
-    if not isinstance(log, LogEvidence):
+    """Return an upper bound on the number of writes in the member's WAL, starting at index ``first``."""
+    wal = member.wal
+    if wal is None:
         return 0
-    untold = max(log.classified_above - first + 1, 0)
-    return count(within(log.possible_writes, first, log.last_index)) + untold
+    unclassified = max(wal.classified_above - first + 1, 0)
+    return count(within(wal.possible_writes, first, wal.last_index)) + unclassified

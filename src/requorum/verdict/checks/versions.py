@@ -1,4 +1,4 @@
-"""Which version of etcd may start on data of which."""
+"""Check that the available etcd binaries are compatible with the version that wrote the data."""
 
 import re
 from collections.abc import Sequence
@@ -14,16 +14,18 @@ _DIGITS = re.compile("[0-9]{1,9}")
 
 
 def program_of(member: MemberEvidence, survey: Survey) -> str:
-    """The version of etcd that would start on a member's disk; empty where nothing tells."""
+    """Return the etcd version that the member would start with, or an empty string if it is unknown."""
     if member.known_deployment and member.known_deployment.version:
         return member.known_deployment.version
     return member.binaries.version if member.binaries else survey.etcd_version
 
 
 def data_minor(members: Sequence[MemberEvidence]) -> str:
-    """The minor version that the members had agreed on, the highest that any db has: it goes up only; empty where they had
-    not yet. 3.0 is what etcd writes until then (MinClusterVersion), for some seconds after the first start, and no version
-    that anybody runs."""
+    """Return the highest cluster version (major.minor) in the members' dbs, or an empty string if none is set.
+
+    The cluster version only increases. "3.0" is ignored: it is etcd's placeholder (``MinClusterVersion``) for the few
+    seconds after the first start, until the members agree on a version.
+    """
     versions = [minor_of(member.readable_db.cluster_version) for member in members if member.readable_db]
     return max(
         (version for version in versions if version != "3.0" and _number(version)),
@@ -33,71 +35,75 @@ def data_minor(members: Sequence[MemberEvidence]) -> str:
 
 
 def _number(minor: str) -> tuple[int, int] | None:
-    """``(3, 5)`` of ``3.5``; None for what is no version: a db has no checksums."""
+    """Parse "3.5" as ``(3, 5)``. Return None for an invalid version, which a damaged db can contain."""
     major, _, rest = minor.partition(".")
     return (int(major), int(rest)) if _DIGITS.fullmatch(major) and _DIGITS.fullmatch(rest) else None
 
 
-def _steps(data: str, version: str) -> int:
-    """How many minor versions a program is ahead of the data; 0 where either is not known."""
-    ours, theirs = _number(data), _number(minor_of(version))
-    if ours is None or theirs is None:
+def _steps(data_version: str, version: str) -> int:
+    """Return how many minor versions the binary is ahead of the data, or 0 if either version is unknown."""
+    data_number, binary_number = _number(data_version), _number(minor_of(version))
+    if data_number is None or binary_number is None:
         return 0
-    (major, minor), (other_major, other) = ours, theirs
-    return other - minor if major == other_major else 100
+    (major, minor), (other_major, other_minor) = data_number, binary_number
+    return other_minor - minor if major == other_major else 100
 
 
 def upgrades(survey: Survey, members: Sequence[MemberEvidence]) -> list[Finding]:
-    """Members on whose disk a program of the next minor version would start: etcd's own way up, and what it means."""
-    data = data_minor(members)
+    """Return a warning for each member whose next start would upgrade its data to the next minor version."""
+    data_version = data_minor(members)
     findings = []
     for member in members:
         version = program_of(member, survey)
-        if _steps(data, version) == 1 and member.known_deployment:
+        if _steps(data_version, version) == 1 and member.known_deployment:
             text = (
-                f"etcd {version} would start on data of {data}: that is etcd's own upgrade, and once all members have made "
-                f"it, {data} cannot open the data any more"
+                f"starting etcd {version} would upgrade the data from {data_version}; once all members have upgraded, "
+                f"etcd {data_version} can no longer open it"
             )
-            if data == "3.5":
+            if data_version == "3.5":
                 text += (
-                    "; 3.6 does not start on data that is still in the v2 store, and members that were removed under 3.5 "
-                    "before 3.5.26 may come back (etcd#20967)"
+                    "; etcd 3.6 does not start if the v2 store still has data, and members removed under 3.5 "
+                    "releases before 3.5.26 may reappear (etcd#20967)"
                 )
             findings.append(Finding(code="minor-upgrade", level="warning", subject=member.name, text=text))
     return findings
 
 
 def refusal(survey: Survey, members: Sequence[MemberEvidence], *, as_is: bool) -> tuple[str, str]:
-    """Why the programs at hand must not touch this data, and which to bring where; empty where they may.
+    """Return the message and hint for refusing incompatible etcd binaries, or two empty strings if they are compatible.
 
-    A start ``as_is`` by the next minor version is etcd's own upgrade. A rebuild is made with programs of the data's own
-    version, so it takes one member that still has them: the cluster comes back as far upgraded as it was. Nothing goes back,
-    or over two versions at once.
+    With ``as_is``, the next minor version is allowed, because that is etcd's normal upgrade. A rebuild needs at least
+    one member with binaries of the data's version, and leaves a partial upgrade as it was. Downgrading and skipping a
+    minor version are always refused.
     """
-    data = data_minor(members)
-    able = [member for member in members if member.layout and not member.layout.obstacle]
-    midway = any(minor_of(program_of(member, survey)) == data for member in able)
-    allowed = (0, 1) if as_is or midway else (0,)
-    wrong = [member for member in members if _steps(data, program_of(member, survey)) not in allowed]
-    if not wrong:
+    data_version = data_minor(members)
+    usable = [member for member in members if member.layout and not member.layout.obstacle]
+    has_matching_binaries = any(minor_of(program_of(member, survey)) == data_version for member in usable)
+    allowed = (0, 1) if as_is or has_matching_binaries else (0,)
+    incompatible = [member for member in members if _steps(data_version, program_of(member, survey)) not in allowed]
+    if not incompatible:
         return "", ""
-    written = [f"{member.name} ({member.readable_db.cluster_version})" for member in members if member.readable_db]
-    programs = ", ".join(f"{member.name} {program_of(member, survey)}" for member in members)
+    db_versions = [f"{member.name} ({member.readable_db.cluster_version})" for member in members if member.readable_db]
+    binary_versions = ", ".join(f"{member.name} {program_of(member, survey)}" for member in members)
     text = (
-        f"the data is of etcd {data} ({', '.join(written)}), but the programs at hand are of another minor version "
-        f"({programs}); never recover with another minor version than the one that wrote the data"
+        f"the data was written by etcd {data_version} ({', '.join(db_versions)}), but the available binaries include a "
+        f"different minor version ({binary_versions}); recovery requires the minor version that wrote the data"
     )
-    return text, _bring(data, wrong)
+    return text, _bring(data_version, incompatible)
 
 
-def _bring(data: str, members: Sequence[MemberEvidence]) -> str:
-    """What to put where, so that members run with programs of a version."""
-    own = {
-        member.name: "" if member.known_deployment is None else member.known_deployment.upgrade(data, member.host)
+def _bring(data_version: str, members: Sequence[MemberEvidence]) -> str:
+    """Return a hint on how to provide ``members`` with etcd binaries that match the data's version."""
+    instructions = {
+        member.name: ""
+        if member.known_deployment is None
+        else member.known_deployment.upgrade(data_version, member.host)
         for member in members
     }
-    words = []
-    if plain := [name for name, how in own.items() if not how]:
-        words.append(f"--etcd-dir DIR with etcd, etcdctl and etcdutl of {data} for {', '.join(plain)}")
-    words += [how for how in own.values() if how]
-    return "; ".join(words) + "; then type the command again"
+    hints = []
+    if unmanaged := [name for name, instruction in instructions.items() if not instruction]:
+        hints.append(
+            f"supply etcd, etcdctl and etcdutl {data_version} for {', '.join(unmanaged)} with `--etcd-dir DIR`"
+        )
+    hints += [instruction for instruction in instructions.values() if instruction]
+    return "; ".join(hints) + "; then rerun the command"

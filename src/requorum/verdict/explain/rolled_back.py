@@ -1,4 +1,7 @@
-"""Report writes that a rollback took out of service. They are on disk, but in no source, so a loss must not hide them. Pure."""
+"""Report writes that a rollback set aside.
+
+These writes are still on disk but are not part of any source, so every statement of the loss must mention them.
+"""
 
 from collections.abc import Sequence
 
@@ -10,25 +13,25 @@ from requorum.verdict.model import Finding, RolledBackWrites, Source
 
 
 def writes(survey: Survey) -> dict[str, int]:
-    """Return the number of such writes by run, or -1 if unknown.
+    """Return the number of writes that each rolled-back run set aside, with -1 for an unknown number.
 
-    A run is left out once its data is a snapshot of this survey, or was brought back by a finished rebuild.
+    A run is omitted if its data was supplied to this survey as a snapshot, or was restored by a finished rebuild.
     """
     return _lacking(survey, [snapshot.path for snapshot in survey.snapshots if not snapshot.found])
 
 
 def not_in(survey: Survey, source: Source | None) -> tuple[RolledBackWrites, ...]:
-    """Return the writes that stay out of service after a rebuild from ``source``, or after a start as is for None."""
+    """Return the rolled-back writes that a rebuild from ``source`` would not restore. Pass None for a start as is."""
     lacking = _lacking(survey, [source.db] if source else [])
     for run in records_of(survey, source.db) if source else ():
-        # A db without its WAL brings back only the writes that it had applied.
-        if source and run.discarded > 0 and (short := run.least_revision + run.discarded - source.revision) > 0:
-            lacking[run.run] = min(short, run.discarded)
+        # Without its WAL, a db restores only the writes that it had applied.
+        if source and run.discarded > 0 and (shortfall := run.least_revision + run.discarded - source.revision) > 0:
+            lacking[run.run] = min(shortfall, run.discarded)
     return tuple(RolledBackWrites(run=run, writes=count) for run, count in sorted(lacking.items()))
 
 
 def records_of(survey: Survey, path: str) -> tuple[FoundRun, ...]:
-    """Return the members' records of the run whose rolled-back data the db at ``path`` is; none for any other db."""
+    """Return the members' records of the run whose rollback set aside the db at ``path``, if there is such a run."""
     return tuple(run for run in _runs(survey) if _is_data_of(run, path))
 
 
@@ -37,51 +40,57 @@ def _runs(survey: Survey) -> list[FoundRun]:
 
 
 def _is_data_of(run: FoundRun, path: str) -> bool:
-    """The run's other snapshots, such as ``source.db`` and ``proven.db``, are from before the writes."""
+    """Return whether ``path`` is the db that the rollback of ``run`` set aside.
+
+    The run's other snapshots, such as ``source.db`` and ``proven.db``, predate the rolled-back writes.
+    """
     return path.endswith((f"/{run.run}/rolled-back.db", f"/{run.run}/rolled-back/member/snap/db"))
 
 
 def _lacking(survey: Survey, dbs: Sequence[str]) -> dict[str, int]:
     runs = _runs(survey)
     used = {*dbs, *(run.source_db for run in runs if run.state == "finished")}
-    back: set[str] = set()
-    # An undo can itself be rolled back and undone: the data that comes back then includes that undo's source.
-    while found := {
-        run.run for run in runs if run.run not in back and (run.undone or any(_is_data_of(run, db) for db in used))
+    restored: set[str] = set()
+    # Undoing a rollback is a run that can itself be rolled back and undone, so follow the chain of sources.
+    while newly_restored := {
+        run.run for run in runs if run.run not in restored and (run.undone or any(_is_data_of(run, db) for db in used))
     }:
-        back |= found
-        used |= {run.source_db for run in runs if run.run in found}
+        restored |= newly_restored
+        used |= {run.source_db for run in runs if run.run in newly_restored}
     return {
-        run.run: run.discarded for run in runs if run.discarded and "rolled-back" in run.holds and run.run not in back
+        run.run: run.discarded
+        for run in runs
+        if run.discarded and "rolled-back" in run.holds and run.run not in restored
     }
 
 
 def counted(count: int) -> str:
-    """Return a number of writes in words."""
+    """Format a number of writes, such as "3 writes". A negative count means that the number is unknown."""
     return "an unknown number of writes" if count < 0 else f"{count} write{'s' * (count != 1)}"
 
 
 def exception(lacking: Sequence[RolledBackWrites]) -> str:
-    """Return the clause that a statement of loss needs, if any."""
+    """Return the clause about rolled-back writes to append to a loss message, or an empty string if there are none."""
     return "".join(
-        f", apart from {counted(aside.writes)} that the rollback of run {aside.run} set aside" for aside in lacking
+        f", not counting {counted(rollback.writes)} set aside by the rollback of run {rollback.run}"
+        for rollback in lacking
     )
 
 
 def full_loss_text(survey: Survey, source: Source) -> str:
-    """Return a source's loss in words, with the rolled-back writes that it lacks."""
+    """Describe a source's loss, including any rolled-back writes that the source lacks."""
     return loss_text(source.loss) + exception(not_in(survey, source))
 
 
 def findings(survey: Survey) -> list[Finding]:
-    """Return a warning for each run, with the command that brings its writes back."""
+    """Return a warning for each rollback that set writes aside, with the command that restores them."""
     return [
         Finding(
             code="writes-rolled-back",
             level="warning",
             subject="cluster",
-            text=f"the rollback of run {run} took {counted(count)} out of service, and no source includes them; to bring them "
-            f"back, run: requorum rollback {quote(run)} --undo",
+            text=f"the rollback of run {run} set aside {counted(count)} that no source includes; to restore "
+            f"that data, run `requorum rollback {quote(run)} --undo`",
         )
         for run, count in writes(survey).items()
     ]

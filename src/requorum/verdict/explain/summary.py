@@ -1,4 +1,4 @@
-"""A verdict at a glance: what will be lost, how sure that is, and how old the data is. Pure."""
+"""Summarize a verdict: the action, the loss, the confidence and the age of the data."""
 
 import datetime
 from dataclasses import dataclass
@@ -13,12 +13,17 @@ from requorum.verdict.model import Loss, Source, Verdict
 from requorum.verdict.rules import why_of
 
 Sureness = Literal["proven", "probable", "unproven", "undecided", "seen"]
-_QUICK = "this was a quick look; --verify reads everything"
+_QUICK = "based on a quick survey; add --verify to read every file in full"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Brief:
-    """``what`` is done, or is the matter; ``sure`` is one word and ``because`` its reason. What does not apply is empty."""
+    """The headline of a verdict. Fields that do not apply are empty.
+
+    - ``description``: the recommended action, or the problem if there is no recommendation.
+    - ``confidence``: how certain the verdict is. "seen" means that the state was observed directly.
+    - ``reason``: the explanation for ``confidence``.
+    """
 
     what: str
     loss: str = ""
@@ -28,55 +33,60 @@ class Brief:
 
 
 def brief(survey: Survey, verdict: Verdict, named: Source | None = None) -> Brief:
-    """It says nothing that the verdict does not. Where the operator has ``named`` a source, all of it is about that one."""
+    """Summarize a verdict. If the operator has chosen a source, summarize the rebuild from that source instead."""
     if source := named or (verdict.source if verdict.kind == model.REBUILD else None):
-        what = f"rebuild from {source.id}" + (", as you chose" if named else "")
-        return _of_recovery(survey, verdict, what, source, source.modified)
+        description = f"rebuild from {source.id}" + (" (your choice)" if named else "")
+        return _of_recovery(survey, verdict, description, source, source.modified)
     if verdict.start is not None:
-        started, left = verdict.start.members, ", ".join(one.member for one in verdict.start.left_behind)
-        what = f"no restore is needed: start {', '.join(started)}" + (left and f", but not {left}")
-        times = [one.readable_db.modified for one in survey.members if one.name in started and one.readable_db]
-        return _of_recovery(survey, verdict, what, None, max(times, default=""))
+        started, excluded = verdict.start.members, ", ".join(member.member for member in verdict.start.left_behind)
+        description = f"no restore is needed: start {', '.join(started)}" + (excluded and f", but not {excluded}")
+        times = [
+            member.readable_db.modified for member in survey.members if member.name in started and member.readable_db
+        ]
+        return _of_recovery(survey, verdict, description, None, max(times, default=""))
     if verdict.kind == model.UNDECIDED:
-        loss = "not known yet; keep every disk as it is"
+        loss = "not known yet; do not change any disk"
         return Brief(what=verdict.summary, loss=loss, sure="undecided", because=why_of(verdict.rule_code))
-    nothing = verdict.kind == model.NOTHING
+    no_source = verdict.kind == model.NOTHING
     return Brief(
-        what=verdict.summary if nothing else f"the cluster runs: {verdict.summary}",
-        loss="all that was written since your newest backup" if nothing else "",
+        what=verdict.summary if no_source else f"the cluster is running: {verdict.summary}",
+        loss="all writes since your latest backup" if no_source else "",
         sure="probable" if verdict.probable else "seen",
         because=_QUICK if verdict.probable else why_of(verdict.rule_code),
     )
 
 
-def _of_recovery(survey: Survey, verdict: Verdict, what: str, source: Source | None, written: str) -> Brief:
+def _of_recovery(survey: Survey, verdict: Verdict, what: str, source: Source | None, modified: str) -> Brief:
     loss = source.loss if source else start_loss(verdict.basis)
-    sure, because = _sure(verdict, loss)
+    confidence, reason = _sure(verdict, loss)
     text = loss_text(loss) + rolled_back.exception(rolled_back.not_in(survey, source))
-    return Brief(what=what, loss=text, sure=sure, because=because, age=_age(written, survey.at))
+    return Brief(what=what, loss=text, sure=confidence, because=reason, age=_age(modified, survey.at))
 
 
 def _sure(verdict: Verdict, loss: Loss) -> tuple[Sureness, str]:
-    basis = verdict.basis
-    if loss.unproven or not loss.known or basis is None:
-        return "unproven", loss.unproven or "nothing shows how far the cluster had come"
+    proof = verdict.basis
+    if loss.unproven or not loss.known or proof is None:
+        return "unproven", loss.unproven or "the cluster's last revision is unknown"
     if verdict.kind == model.UNDECIDED:
         return "undecided", why_of(verdict.rule_code)
     if verdict.probable:
         return "probable", _QUICK
-    return "proven", f"{basis.read} of {basis.voters} voters' logs were read to their end ({basis.assumption})"
+    return "proven", f"{proof.read} of {proof.voters} voters' WALs were read to the end ({proof.assumption})"
 
 
-def _age(written: str, now: str) -> str:
-    """etcd keeps no times. A file's own is all there is, and a copy or a failed start renews it."""
-    if not written:
-        return "not known: a log holds no times"
-    before = ago(written, now)
-    return f"the db file was last changed {written}{before and f' ({before})'}; a copy or a failed start changes it too"
+def _age(modified: str, now: str) -> str:
+    """Describe the age of the data, using the db file's modification time because etcd stores no timestamps."""
+    if not modified:
+        return "unknown (WAL entries have no timestamps)"
+    elapsed = ago(modified, now)
+    return f"db file last modified {modified}{elapsed and f' ({elapsed})'}; copying it or a failed start also updates this time"
 
 
 def ago(then: str, now: str) -> str:
-    """How long one time is before another, in words; empty where either cannot be read, or it is not before."""
+    """Format the time from ``then`` to ``now``, such as "3 h ago".
+
+    Return an empty string if either timestamp is invalid, or if ``then`` is a minute or more in the future.
+    """
     try:
         first, second = (datetime.datetime.fromisoformat(text.replace(" UTC", "Z")) for text in (then, now))
         seconds = (second - first).total_seconds()
@@ -86,7 +96,7 @@ def ago(then: str, now: str) -> str:
 
 
 def duration(seconds: float) -> str:
-    """A span of time in its largest unit that fits twice."""
+    """Format a duration in the largest unit that gives a value of at least 2, such as "90 min" or "3 days"."""
     unit, size = next(
         (pair for pair in (("days", 86400), ("h", 3600), ("min", 60)) if seconds >= 2 * pair[1]), ("s", 1)
     )

@@ -1,4 +1,4 @@
-"""What a rebuilt store adds to its revision, so that none that was ever given out is given out again."""
+"""Compute the revision bump that keeps a rebuilt cluster from reusing revisions that clients have seen."""
 
 from dataclasses import replace
 
@@ -12,18 +12,24 @@ BLIND_BUMP = 1_000_000_000
 
 
 def bump_for(loss: Loss, index: int, newest: LossBaseline, cluster: ClusterView) -> int:
-    """What to add to the revision so that none that was ever given out is given out again: nothing when it goes on."""
+    """Return the amount to add to the revision of a source at raft index ``index``, so that no revision is reused.
+
+    Return 0 if it is proven that no write is lost.
+    """
     if loss.proven_none:
         return 0
-    read = {member_id(member) for member in cluster.counted if member.wal}
-    if not loss.known or not cluster.voters or set(cluster.voters) - read:
+    ids_with_wal = {member_id(member) for member in cluster.counted if member.wal}
+    if not loss.known or not cluster.voters or set(cluster.voters) - ids_with_wal:
         return BLIND_BUMP
-    aside = (*newest.aside, *newest.beside)
-    highest = max([newest.last, *(log.last_index for log in newest.others), *(one.last for one in aside)])
+    divergent = (*newest.aside, *newest.beside)
+    highest = max([newest.last, *(wal.last_index for wal in newest.others), *(writes.last for writes in divergent)])
     return max(LEAST_BUMP, -(-12 * (highest - index) // 10))
 
 
 def past_earlier_bumps(source: Source, newest: LossBaseline) -> Source:
-    """Return a source whose bump also covers an earlier bump between its revision and the disks'. No log has entries for that."""
+    """Increase a source's bump to cover any earlier bump between the source's revision and the disks' revision.
+
+    A bump leaves no WAL entries, so counting entries does not account for it.
+    """
     gap = newest.point.revision - source.revision
     return replace(source, bump=source.bump + gap) if source.bump and gap >= LEAST_BUMP else source

@@ -1,4 +1,4 @@
-"""Snapshots as something to rebuild from: whether they are of this cluster, and what they lose against its disks."""
+"""Evaluate snapshots as rebuild sources: check that they belong to this cluster, and compute their loss."""
 
 from dataclasses import replace
 
@@ -13,22 +13,25 @@ from requorum.verdict.model import Finding, Level, Loss, Source
 from requorum.verdict.recovery.revision_bump import BLIND_BUMP, bump_for
 
 WORKBENCH = "requorum-workbench"
-"""The only member that a snapshot names which requorum rebuilt itself."""
-TORN = "it is a copy of a db, without a checksum: one that was made while its etcd ran may lack most records"
-BROKEN_SEAL = "its checksum is wrong, although every record can be read: some value in it may be another than was saved"
+"""The name of the only member listed in a snapshot that requorum built."""
+TORN = "the file is a db copy without a checksum; if it was copied while etcd was running, it may lack most records"
+BROKEN_SEAL = "the snapshot's checksum is wrong; all records are readable, but some values may be corrupt"
 _FORGOT_ITS_VOTE = ("rejoined", "re-bootstrapped", "copy-ahead", "leftover-ahead", "contradicts-quorum")
-"""Reasons to exclude a WAL as a witness which show that its disk was emptied or rolled back."""
+"""The WAL exclusion codes that indicate a wiped or rolled-back disk, whose member may have forgotten its vote."""
 
 
 def from_snapshots(
     survey: Survey, newest: LossBaseline, cluster: ClusterView, findings: list[Finding]
 ) -> tuple[int, int, int, list[Source]]:
-    """Return how many revisions the newest snapshot is ahead of every disk, how many of its writes the disks may lack, how many
-    writes they may lack of a snapshot that is not ahead, and the snapshots as sources.
+    """Evaluate the survey's snapshots, append any problems to ``findings``, and return four values.
 
-    The first two numbers differ by the writes that only the WALs have: nothing shows that the snapshot has the same ones.
+    1. The number of revisions by which the newest snapshot is ahead of every disk.
+    2. The number of its writes that the disks may lack. This includes revisions that the disks have only in their
+       WALs, because those cannot be compared with the snapshot.
+    3. The number of writes that the disks may lack from snapshots that are not ahead.
+    4. The usable snapshots, as sources.
     """
-    ahead, lacking, unconfirmed, out = 0, 0, 0, []
+    ahead, lacking, unconfirmed, sources = 0, 0, 0, []
     for snapshot in survey.snapshots:
         db = _usable(snapshot, survey, cluster, findings)
         if db is None:
@@ -36,140 +39,191 @@ def from_snapshots(
         if not db.sound:
             unknown = Loss.unknown(Reason("snapshot-bad-checksum", BROKEN_SEAL))
             source = _of_snapshot(snapshot, db, unknown, BLIND_BUMP)
-            out.append(replace(source, saved_snapshot=False, last_resort=True))
+            sources.append(replace(source, saved_snapshot=False, last_resort=True))
             continue
-        reach = newest.point.revision + behind(newest, newest.point.index)[0]
+        disk_revision = newest.point.revision + behind(newest, newest.point.index)[0]
         if db.auth_enabled and newest.point.doubts and db.applied_index > newest.last:
-            reach = newest.point.least  # denied writes in the WALs must not hide that the snapshot is ahead
-        beyond = db.revision - reach if newest.point.revision or newest.last else 0
-        alike = _alike(snapshot, survey, cluster, newest)
+            disk_revision = newest.point.least  # denied writes in the WALs must not hide that the snapshot is ahead
+        lead = db.revision - disk_revision if newest.point.revision or newest.last else 0
+        shared_revision = _alike(snapshot, survey, cluster, newest)
         records = rolled_back.records_of(survey, snapshot.path)
         run = records[0].run if records else ""
-        if other := _another_life(snapshot, survey, cluster, ahead=beyond > 0) or _out_of_order(db, newest, alike):
-            level: Level = "danger" if beyond > 0 and not run else "warning"
+        if mismatch := _another_life(snapshot, survey, cluster, ahead=lead > 0) or _out_of_order(
+            db, newest, shared_revision
+        ):
+            level: Level = "danger" if lead > 0 and not run else "warning"
             if run:  # expected if that run restored a backup, or lost writes
-                other = f"it is what the rollback of run {run} set aside, and it may lack writes that the disks hold"
-            findings.append(Finding(code="snapshot-other-incarnation", level=level, subject=snapshot.path, text=other))
-            unknown = Loss.unknown(Reason("snapshot-other-incarnation", other))
-            out.append(replace(_of_snapshot(snapshot, db, unknown, BLIND_BUMP), last_resort=True))
+                mismatch = (
+                    f"the snapshot was set aside by the rollback of run {run}, and may lack writes that the disks have"
+                )
+            findings.append(
+                Finding(code="snapshot-other-incarnation", level=level, subject=snapshot.path, text=mismatch)
+            )
+            unknown = Loss.unknown(Reason("snapshot-other-incarnation", mismatch))
+            sources.append(replace(_of_snapshot(snapshot, db, unknown, BLIND_BUMP), last_resort=True))
             continue
-        if beyond > 0:
-            findings.append(_ahead(snapshot, f"up to {beyond}" if reach < newest.point.revision else str(beyond), run))
-            ahead = max(ahead, beyond)
-            shared = alike or (1 if survey.verified else reach)  # every store begins empty at revision 1
-            lacking = max(lacking, revision_bumps.writes_between(min(reach, shared), db.revision, records))
-        elif forgot := _unconfirmed(db, survey, cluster, newest):
-            count = db.revision - max(alike, 1)
+        if lead > 0:
+            findings.append(
+                _ahead(snapshot, f"up to {lead}" if disk_revision < newest.point.revision else str(lead), run)
+            )
+            ahead = max(ahead, lead)
+            shared = shared_revision or (
+                1 if survey.verified else disk_revision
+            )  # every store begins empty at revision 1
+            lacking = max(lacking, revision_bumps.writes_between(min(disk_revision, shared), db.revision, records))
+        elif double_voter := _unconfirmed(db, survey, cluster, newest):
+            count = db.revision - max(shared_revision, 1)
             text = (
-                f"no db confirms its last {count} writes, and {forgot}'s disk was emptied or rolled back: the WALs may have "
-                f"other writes in the same terms"
+                f"no db confirms the snapshot's last {count} writes; because {double_voter}'s disk was wiped or "
+                "rolled back, the WALs may have different writes in the same raft terms"
             )
             findings.append(Finding(code="snapshot-unconfirmed", level="danger", subject=snapshot.path, text=text))
             unconfirmed = max(unconfirmed, count)
         if newest.point.revision or newest.last:
-            loss = _snapshot_loss(db, newest, alike)
-            if beyond > 0:
-                why = (
+            loss = _snapshot_loss(db, newest, shared_revision)
+            if lead > 0:
+                reason = (
                     f"the disks were rolled back to before run {run}, so they cannot confirm what was written after it"
                     if run
                     else "the snapshot is ahead of every disk"
                 )
-                loss = loss.doubted(Reason("snapshot-ahead", why))
+                loss = loss.doubted(Reason("snapshot-ahead", reason))
                 if loss.known:
-                    held = sum(min(aside.writes, beyond) for aside in newest.beside if _goes_up_to(aside, snapshot, db))
-                    loss = replace(loss, at_most=loss.at_most - held)
+                    included = sum(
+                        min(leftover.writes, lead) for leftover in newest.beside if _goes_up_to(leftover, snapshot, db)
+                    )
+                    loss = replace(loss, at_most=loss.at_most - included)
         else:
-            why = f"no disk is left to tell what was written after the snapshot's revision {db.revision}"
-            loss = Loss.unknown(Reason("no-disk", why))
+            reason = f"no disk is left to show what was written after the snapshot (revision {db.revision})"
+            loss = Loss.unknown(Reason("no-disk", reason))
         if _may_be_torn(snapshot, db, survey, cluster):
             findings.append(Finding(code="snapshot-no-checksum", level="warning", subject=snapshot.path, text=TORN))
             loss = replace(loss, why=(*loss.why, TORN)).doubted(Reason("snapshot-no-checksum", TORN))
-        # How far the cluster went on from a snapshot that is ahead of the disks, no log tells.
-        out.append(_of_snapshot(snapshot, db, loss, BLIND_BUMP if beyond > 0 else bump_for(loss, 0, newest, cluster)))
-    return ahead, lacking, unconfirmed, out
+        # If the snapshot is ahead of the disks, no WAL shows how many revisions followed it.
+        sources.append(_of_snapshot(snapshot, db, loss, BLIND_BUMP if lead > 0 else bump_for(loss, 0, newest, cluster)))
+    return ahead, lacking, unconfirmed, sources
 
 
 def _ahead(snapshot: SnapshotEvidence, revisions: str, run: str) -> Finding:
-    """Report a snapshot that is ahead of the disks. That is expected if it is the data that the rollback of ``run`` set aside."""
+    """Return the finding for a snapshot that is ahead of the disks.
+
+    ``run`` is the run whose rollback set the snapshot aside, if any. In that case the finding is only informational.
+    """
     if run:
-        text = f"this is the newer data that the rollback of run {run} set aside; a rebuild from it puts it back in service"
+        text = (
+            f"the snapshot contains the newer data set aside by the rollback of run {run}; rebuild from it to "
+            "restore that data"
+        )
         return Finding(code="snapshot-ahead", level="info", subject=snapshot.path, text=text)
-    text = f"it is {revisions} revisions ahead of every disk: were the disks restored from an older backup, or lost?"
+    text = (
+        f"the snapshot is {revisions} revisions ahead of every disk; the disks may have lost data or been restored "
+        "from an older backup"
+    )
     return Finding(code="snapshot-ahead", level="danger", subject=snapshot.path, text=text)
 
 
-def _unconfirmed(db: DbEvidence, survey: Survey, cluster: ClusterView, newest: LossBaseline) -> str:
-    """Return a member that may have voted twice, if a snapshot has writes that no db has applied; otherwise an empty string.
+def _unconfirmed(db: DbEvidence, survey: Survey, cluster: ClusterView, baseline: LossBaseline) -> str:
+    """Return the name of a member that may have voted twice, if the snapshot has writes that no db has applied.
 
-    Only index and term tie those writes to the WALs. That is enough while each term has one leader, but a member that has
-    forgotten its vote can elect a second one.
+    Otherwise return an empty string. Such writes are matched to the WALs only by index and term, which assumes one
+    leader
+    per term. A member that has forgotten its vote can help elect a second leader.
     """
     applied = [
-        member.readable_db.revision
+        member.sound_db.revision
         for member in cluster.counted
-        if member.readable_db and member.readable_db.sound and member.name not in cluster.diverged
+        if member.sound_db and member.name not in cluster.diverged
     ]
-    if not survey.verified or newest.log is None or db.revision <= max(applied, default=1):
+    if not survey.verified or baseline.log is None or db.revision <= max(applied, default=1):
         return ""
-    return min((name for name, why in cluster.wal_checks.excluded.items() if why.code in _FORGOT_ITS_VOTE), default="")
+    return min(
+        (name for name, reason in cluster.wal_checks.excluded.items() if reason.code in _FORGOT_ITS_VOTE), default=""
+    )
 
 
 def _may_be_torn(snapshot: SnapshotEvidence, db: DbEvidence, survey: Survey, cluster: ClusterView) -> bool:
-    """Whether a db was copied by somebody, nobody knows when: pages of different moments may make a whole tree that lacks most of
-    the records. Not one that was found where a stopped member left it, nor one that holds what a disk does."""
-    sealed = db.status is not None and db.status.trailer
-    compared = any(comparison.agreed for comparison in _held_against(snapshot, survey, cluster))
-    return survey.verified and not sealed and not snapshot.found and not compared
+    """Return whether a snapshot may be an inconsistent copy of a db that was in use.
+
+    Pages copied at different times can form a valid tree that lacks most records. A file is trusted if it has a
+    checksum, was found next to a data dir, or matches a member's db.
+    """
+    has_checksum = db.status is not None and db.status.trailer
+    matches_member = any(comparison.agreed for comparison in _held_against(snapshot, survey, cluster))
+    return survey.verified and not has_checksum and not snapshot.found and not matches_member
 
 
-def _goes_up_to(aside: DivergentWrites, snapshot: SnapshotEvidence, db: DbEvidence) -> bool:
-    """Whether what lies in a folder beside a data dir goes on from a snapshot: that is its db, or an entry that its log has, by
-    index and term."""
-    return aside.db == snapshot.path or (0 < db.term == aside.term and db.consistent_index <= aside.last)
+def _goes_up_to(leftover: DivergentWrites, snapshot: SnapshotEvidence, db: DbEvidence) -> bool:
+    """Return whether a leftover directory continues from a snapshot.
+
+    It does if the snapshot is the directory's own db, or if its WAL reaches the snapshot's index in the same term.
+    """
+    return leftover.db == snapshot.path or (0 < db.term == leftover.term and db.consistent_index <= leftover.last)
 
 
 def _another_life(snapshot: SnapshotEvidence, survey: Survey, cluster: ClusterView, *, ahead: bool) -> str:
-    """Why a snapshot is not of the history that the disks tell, although it is of these members, or may not be; empty where it
-    is: a cluster that was made anew begins at revision 1 again. One member that holds the same is enough.
+    """Return why a snapshot is, or may be, from another incarnation of the cluster, or else an empty string.
 
-    A snapshot that is not ``ahead`` of the disks is not judged by a db that is itself contradicted: it may be the good copy.
+    A re-bootstrapped cluster restarts at revision 1, so records are compared, and one matching member is enough. Unless
+    the snapshot is ``ahead`` of the disks, dbs that failed their own checks are ignored: the snapshot may be the good
+    copy.
     """
     comparisons = _held_against(snapshot, survey, cluster)
     if any(comparison.agreed for comparison in comparisons):
         return ""
     if not ahead:
         doubtful = cluster.db_checks.contradicted
-        comparisons = [one for one in comparisons if not any(stand.member in doubtful for stand in one.stands)]
+        comparisons = [
+            comparison
+            for comparison in comparisons
+            if not any(result.member in doubtful for result in comparison.stands)
+        ]
     if not comparisons:
         return ""
-    if any(stand.value == NOTHING for stand in comparisons[0].stands):
+    if any(result.value == NOTHING for result in comparisons[0].stands):
         return (
-            "it may be of another life of this cluster, or torn: hardly anything in it is as old as what the disks hold"
+            "the snapshot may be incomplete or from another incarnation of the cluster: almost none of its "
+            "records are old enough to compare with the disks"
         )
-    return f"it is of another life of this cluster: {comparisons[0].what} are not those of the disks"
+    return (
+        f"the snapshot is from another incarnation of the cluster: {comparisons[0].what} differ from those on the disks"
+    )
 
 
-def _out_of_order(db: DbEvidence, newest: LossBaseline, alike: int) -> str:
-    """Return why a snapshot cannot be a state of the WALs, where the dbs could only be compared up to revision ``alike``."""
-    point, runs = newest.point, newest.log.runs if newest.log else ()
-    if not 0 < alike < db.revision <= point.revision or point.doubts:
+def _out_of_order(db: DbEvidence, baseline: LossBaseline, shared_revision: int) -> str:
+    """Return why a snapshot's index, term and revision are inconsistent with the WALs, or else an empty string.
+
+    This check covers snapshots that are newer than ``shared_revision``, the last revision compared with a db.
+    """
+    point, term_ranges = baseline.point, baseline.log.runs if baseline.log else ()
+    if not 0 < shared_revision < db.revision <= point.revision or point.doubts:
         return ""
     if db.revision < point.revision and db.applied_index >= point.index:
-        return "it is of another life of this cluster: its index is higher than the disks', and its revision is lower"
-    if db.applied_index > newest.last:
-        return "it may be of another life of this cluster: it reaches the disks' revision at an entry that they do not have"
-    if any(run.first <= db.consistent_index <= run.last and 0 < db.term != run.term for run in runs):
-        return f"it is of another life of this cluster: the WALs have another term at its entry {db.consistent_index}"
+        return (
+            "the snapshot is from another incarnation of the cluster: it has a lower revision than the disks at "
+            "the same or a higher index"
+        )
+    if db.applied_index > baseline.last:
+        return (
+            "the snapshot may be from another incarnation of the cluster: it has the same revision as the disks, "
+            "but at an index beyond their WALs"
+        )
+    if any(
+        entries.first <= db.consistent_index <= entries.last and 0 < db.term != entries.term for entries in term_ranges
+    ):
+        return (
+            "the snapshot is from another incarnation of the cluster: the WALs have a different term at entry "
+            f"{db.consistent_index}"
+        )
     return ""
 
 
 def _held_against(snapshot: SnapshotEvidence, survey: Survey, cluster: ClusterView) -> list[Comparison]:
-    """What the members that count hold, compared with a snapshot."""
+    """Return the comparisons between a snapshot and this cluster's members, excluding members whose data diverged."""
     names = {snapshot.name, *(member.name for member in cluster.counted)} - set(cluster.diverged)
     comparisons = [
-        replace(comparison, stands=tuple(stand for stand in comparison.stands if stand.member in names))
+        replace(comparison, stands=tuple(result for result in comparison.stands if result.member in names))
         for comparison in survey.compared
-        if any(stand.member == snapshot.name for stand in comparison.stands)
+        if any(result.member == snapshot.name for result in comparison.stands)
     ]
     return [comparison for comparison in comparisons if len(comparison.stands) > 1]
 
@@ -177,33 +231,39 @@ def _held_against(snapshot: SnapshotEvidence, survey: Survey, cluster: ClusterVi
 def _usable(
     snapshot: SnapshotEvidence, survey: Survey, cluster: ClusterView, findings: list[Finding]
 ) -> DbEvidence | None:
-    """The db of a snapshot that can be read, and is of these members; one that is not sound has a wrong checksum, and no more."""
+    """Return a snapshot's db if it is usable and belongs to this cluster, or else None.
+
+    Problems are appended to ``findings``. A snapshot whose only fault is a wrong checksum counts as usable.
+    """
     db = snapshot.db
     if not isinstance(db, DbEvidence):
         findings.append(
             Finding(
-                code="snapshot-unreadable", level="warning", subject=snapshot.path, text=f"cannot be used: {db.unknown}"
+                code="snapshot-unreadable",
+                level="warning",
+                subject=snapshot.path,
+                text=f"the snapshot cannot be used: {db.unknown}",
             )
         )
         return None
-    whole = db.status is not None and not db.status.gaps
-    if whole and {fault.kind for fault in db.faults} == {"trailer"}:
+    complete = db.status is not None and not db.status.gaps
+    if complete and {fault.kind for fault in db.faults} == {"trailer"}:
         findings.append(Finding(code="snapshot-bad-checksum", level="danger", subject=snapshot.path, text=BROKEN_SEAL))
     elif not db.sound:
-        what = db.faults[0].detail if db.faults else "revisions are missing"
+        damage = db.faults[0].detail if db.faults else "revisions are missing"
         findings.append(
             Finding(
                 code="snapshot-damaged",
                 level="danger",
                 subject=snapshot.path,
-                text=f"cannot be used: it is damaged ({what})",
+                text=f"the snapshot is damaged and cannot be used: {damage}",
             )
         )
         return None
-    ours = known_peers(survey, cluster)
-    theirs = {url for peer in db.peers if peer.name != WORKBENCH for url in peer.peer_urls}
-    if ours and theirs and not ours & theirs:
-        text = f"refused: it was taken from other members ({', '.join(sorted(theirs))})"
+    cluster_urls = known_peers(survey, cluster)
+    snapshot_urls = {url for peer in db.peers if peer.name != WORKBENCH for url in peer.peer_urls}
+    if cluster_urls and snapshot_urls and not cluster_urls & snapshot_urls:
+        text = f"refused: the snapshot is from a cluster with different members ({', '.join(sorted(snapshot_urls))})"
         findings.append(Finding(code="snapshot-other-cluster", level="danger", subject=snapshot.path, text=text))
         return None
     return db
@@ -230,32 +290,36 @@ def _of_snapshot(snapshot: SnapshotEvidence, db: DbEvidence, loss: Loss, bump: i
     )
 
 
-def _alike(snapshot: SnapshotEvidence, survey: Survey, cluster: ClusterView, newest: LossBaseline) -> int:
-    """Up to which revision a snapshot holds what a disk holds; 0 where that is not known. A quick survey compares nothing: there
-    it is taken for one of this cluster's."""
+def _alike(snapshot: SnapshotEvidence, survey: Survey, cluster: ClusterView, baseline: LossBaseline) -> int:
+    """Return the highest revision up to which a snapshot matches a member's db, or 0 if that is unknown.
+
+    A quick survey compares no records, so it assumes that the snapshot matches.
+    """
     if not survey.verified:
-        return newest.point.revision
+        return baseline.point.revision
     return max(
         (comparison.records_up_to for comparison in _held_against(snapshot, survey, cluster) if comparison.agreed),
         default=0,
     )
 
 
-def _snapshot_loss(db: DbEvidence, newest: LossBaseline, alike: int) -> Loss:
-    """A snapshot's index may be of another life of the cluster: only its revision can be compared, and the records up to the
-    revision ``alike`` are those of a disk."""
-    if newest.point.revision and db.revision > newest.point.revision and alike > 1:
-        loss = loss_of(Point(index=0, revision=alike, doubts=()), newest.point.index - 1, newest)
+def _snapshot_loss(db: DbEvidence, baseline: LossBaseline, shared_revision: int) -> Loss:
+    """Return the loss of restoring a snapshot that matches a member's db up to ``shared_revision``.
+
+    Only revisions are compared, because the snapshot's index may be from another incarnation of the cluster.
+    """
+    if baseline.point.revision and db.revision > baseline.point.revision and shared_revision > 1:
+        loss = loss_of(Point(index=0, revision=shared_revision, doubts=()), baseline.point.index - 1, baseline)
         return replace(loss, exact=loss.exact and not loss.at_most)
-    if newest.point.revision:
-        return loss_of(Point(index=0, revision=db.revision, doubts=()), min(0, newest.point.index - 1), newest)
-    why = ("no db is left to compare its revision with: every entry of the logs is counted",)
-    lost, reasons = behind(newest, 0)
-    return Loss(at_most=lost, exact=False, why=(*why, *reasons), unproven="").doubted(newest.doubted)
+    if baseline.point.revision:
+        return loss_of(Point(index=0, revision=db.revision, doubts=()), min(0, baseline.point.index - 1), baseline)
+    no_db = ("no db is left to compare with the snapshot's revision, so every WAL entry is counted",)
+    lost, reasons = behind(baseline, 0)
+    return Loss(at_most=lost, exact=False, why=(*no_db, *reasons), unproven="").doubted(baseline.doubted)
 
 
 def known_peers(survey: Survey, cluster: ClusterView) -> set[str]:
-    """The peer URLs of this cluster, from its configurations and its dbs."""
+    """Return the cluster's peer URLs, collected from the members' configurations and dbs."""
     urls: set[str] = set()
     for member in survey.members:
         if member.known_config:

@@ -1,9 +1,9 @@
-"""What the cluster can be rebuilt from, and how many writes each choice would lose (:mod:`requorum.verdict.loss.baseline`)."""
+"""List the rebuild sources, and rank them by the number of writes that each would lose."""
 
 from collections.abc import Mapping
 from dataclasses import replace
 
-from requorum.evidence.model import DbEvidence, MemberEvidence, MergedLog, ReplayResult, Survey
+from requorum.evidence.model import MemberEvidence, MergedLog, Survey
 from requorum.verdict.cluster.view import ClusterView
 from requorum.verdict.codes import Doubt, Reason, text_of
 from requorum.verdict.loss.baseline import LossBaseline, Point, loss_of, point_on, shared_to
@@ -17,61 +17,80 @@ _ORDER = {OWN_LOG: 0, MERGED_LOG: 1, BARE_DB: 2, SNAPSHOT: 3}
 
 
 def ranked(
-    survey: Survey, cluster: ClusterView, together: tuple[MergedLog, ...], newest: LossBaseline
+    survey: Survey, cluster: ClusterView, merged_wals: tuple[MergedLog, ...], newest: LossBaseline
 ) -> tuple[tuple[Source, ...], tuple[Finding, ...]]:
-    """All sources, the one that loses least first; ties go to what is proven, then to the plainer kind."""
+    """Return all sources, smallest loss first, and the findings made while evaluating them.
+
+    Ties are broken in favor of a proven loss, and then by the kind of source.
+    """
     findings: list[Finding] = []
     sources = [source for member in cluster.counted for source in _of_member(member, newest, cluster)]
     sources = [_on_altered(source, cluster) for source in sources]
-    least = min((loss_order(source.loss) for source in sources), default=None)
-    merged = [_on_altered(_of_merged(merged, newest, cluster), cluster) for merged in together]
-    sources += [source for source in merged if least is None or loss_order(source.loss) < least]
+    smallest_loss = min((loss_order(source.loss) for source in sources), default=None)
+    merged = [_on_altered(_of_merged(merged, newest, cluster), cluster) for merged in merged_wals]
+    sources += [source for source in merged if smallest_loss is None or loss_order(source.loss) < smallest_loss]
     if not sources and newest.log is not None:
-        # The db of a removed member is what the cluster's log wrote, record by record, as far as it goes.
+        # A removed member's db is usable as a fallback, because all of its records match the cluster's WAL.
         sources = [source for member in cluster.removed for source in _of_member(member, newest, cluster)]
-    ahead, lacking, unconfirmed, saved = from_snapshots(survey, newest, cluster, findings)
+    ahead, lacking, unconfirmed, snapshots = from_snapshots(survey, newest, cluster, findings)
     if newest.log is not None and own_words(cluster, "index")[0] > newest.last:
         findings.append(Finding(code="commit-ahead", level="danger", subject="cluster", text=text_of(newest.unproven)))
-    wrote, who = own_words(cluster, "revision")
-    seen = max(survey.seen_revision, wrote)
-    if seen > newest.reached + ahead:
-        short, ends = seen - newest.reached, "may end up to" if newest.maybe_denied else "ends"
-        by = f" ({who} says so)" if wrote > survey.seen_revision else ""
-        text = f"revision {seen} was served{by}, and the history that is followed {ends} {short} before it"
-        why: Doubt = Reason("revision-ahead", text)
-        sources = [_less(source, max(short, lacking), why) for source in sources]
-        saved = [
-            _less(source, min(seen - source.revision, short), why) if source.revision < seen else source
-            for source in saved
+    logged_revision, origin = own_words(cluster, "revision")
+    served_revision = max(survey.seen_revision, logged_revision)
+    if served_revision > newest.reached + ahead:
+        shortfall, verb = served_revision - newest.reached, "may be up to" if newest.maybe_denied else "is"
+        attribution = f" according to {origin}" if logged_revision > survey.seen_revision else ""
+        text = (
+            f"revision {served_revision} was served{attribution}, but the usable data on the disks {verb} "
+            f"{shortfall} revisions behind it"
+        )
+        doubt: Doubt = Reason("revision-ahead", text)
+        sources = [_less(source, max(shortfall, lacking), doubt) for source in sources]
+        snapshots = [
+            _less(source, min(served_revision - source.revision, shortfall), doubt)
+            if source.revision < served_revision
+            else source
+            for source in snapshots
         ]
         findings.append(Finding(code="revision-ahead", level="danger", subject="cluster", text=text))
     elif ahead:
-        text = f"a snapshot is {ahead} revisions ahead of every disk: the disks went back in time"
+        text = f"a snapshot is {ahead} revisions ahead of every disk, so the disks have reverted to an older state"
         if newest.maybe_denied:
-            text = f"a snapshot has later entries than every disk, with up to {ahead} revisions"
-        why = Reason("snapshot-ahead", text)
-        beside = max((aside.writes for aside in newest.beside), default=0)  # counted already
-        sources = [_less(source, max(lacking - beside, 0), why) for source in sources]
-        top = max(source.revision for source in saved if not source.last_resort)
+            text = f"a snapshot has later entries than every disk and is up to {ahead} revisions ahead"
+        doubt = Reason("snapshot-ahead", text)
+        leftover_writes = max(
+            (leftover.writes for leftover in newest.beside), default=0
+        )  # already included in each loss
+        sources = [_less(source, max(lacking - leftover_writes, 0), doubt) for source in sources]
+        top_revision = max(source.revision for source in snapshots if not source.last_resort)
         # A snapshot that is itself ahead of the disks already has some of what they lack.
-        more = [lacking if one.revision <= newest.point.revision else min(top - one.revision, lacking) for one in saved]
-        saved = [_less(one, count, why) if one.revision < top else one for one, count in zip(saved, more, strict=True)]
+        extra_writes = [
+            lacking if snapshot.revision <= newest.point.revision else min(top_revision - snapshot.revision, lacking)
+            for snapshot in snapshots
+        ]
+        snapshots = [
+            _less(snapshot, count, doubt) if snapshot.revision < top_revision else snapshot
+            for snapshot, count in zip(snapshots, extra_writes, strict=True)
+        ]
     if unconfirmed > lacking:
-        text = f"a snapshot has {unconfirmed} writes that no db confirms, and a disk was emptied or rolled back"
-        why = Reason("snapshot-unconfirmed", text)
-        sources, saved = ([_less(source, unconfirmed - lacking, why) for source in some] for some in (sources, saved))
-    held, cut = newest.cut
-    if cut:
-        sources, saved = (
-            [_less(source, max(held - source.revision, 0), cut) for source in some] for some in (sources, saved)
+        text = f"a snapshot has {unconfirmed} writes that no db confirms, and a disk was wiped or rolled back"
+        doubt = Reason("snapshot-unconfirmed", text)
+        sources, snapshots = (
+            [_less(source, unconfirmed - lacking, doubt) for source in group] for group in (sources, snapshots)
         )
-        findings.append(Finding(code="db-ahead-of-repair", level="danger", subject="cluster", text=cut.text))
-    lives = of_another_life(cluster, newest)
-    sources = [_beside_others(source, lives) for source in (*sources, *saved)]
+    db_revision, truncation = newest.cut
+    if truncation:
+        sources, snapshots = (
+            [_less(source, max(db_revision - source.revision, 0), truncation) for source in group]
+            for group in (sources, snapshots)
+        )
+        findings.append(Finding(code="db-ahead-of-repair", level="danger", subject="cluster", text=truncation.text))
+    other_incarnations = of_another_life(cluster, newest)
+    sources = [_beside_others(source, other_incarnations) for source in (*sources, *snapshots)]
     sources += [
         last_resort(
             member,
-            Reason("db-contradicted", f"its db contradicts what is checked: {cluster.db_checks.refuted[member.name]}"),
+            Reason("db-contradicted", f"the db failed a consistency check: {cluster.db_checks.refuted[member.name]}"),
         )
         for member in cluster.counted
         if member.name in cluster.db_checks.refuted and member.readable_db
@@ -83,62 +102,72 @@ def ranked(
 
 
 def _apart(loss: Loss, why: Doubt) -> Loss:
-    """A loss beside a disk that may hold acknowledged writes of its own: nobody knows how many."""
+    """Remove the upper bound from ``loss`` because of ``doubt``. A loss that is already unknown keeps its reason."""
     return loss.unbounded(why) if loss.known else loss
 
 
-def _less(source: Source, more: int, why: Doubt) -> Source:
-    """A source that loses so many writes more than the disks themselves tell."""
+def _less(source: Source, extra_writes: int, why: Doubt) -> Source:
+    """Return ``source`` with ``extra_writes`` added to its loss, and the loss marked as unproven."""
     loss = source.loss
     if loss.known:
-        loss = replace(loss, at_most=loss.at_most + more, exact=False, why=(*loss.why, why.text))
+        loss = replace(loss, at_most=loss.at_most + extra_writes, exact=False, why=(*loss.why, why.text))
     return replace(source, loss=loss.doubted(why), bump=BLIND_BUMP)
 
 
 def last_resort(member: MemberEvidence, why: Doubt) -> Source:
-    """A member's db that does not count, for when nothing else is left."""
+    """Return a member's untrusted db as a last-resort source with an unknown loss."""
     return replace(_bare(member, Loss.unknown(why), BLIND_BUMP), last_resort=True)
 
 
 def _on_altered(source: Source, cluster: ClusterView) -> Source:
-    """A source that is built on a db in which some record is another than was written: guards that are replayed onto it may
-    go another way, so nobody knows what it comes to."""
-    why = cluster.db_checks.altered.get(source.member, "") if source.db and source.member else ""
-    if not why:
+    """Demote a source to a last resort if its db has an altered record.
+
+    Replayed transaction conditions may evaluate differently on such a db, so the result cannot be predicted.
+    """
+    reason = cluster.db_checks.altered.get(source.member, "") if source.db and source.member else ""
+    if not reason:
         return source
     return replace(
         source,
-        loss=replace(Loss.unknown(Reason("db-altered", why)), why=(f"{source.member}'s db: {why}",)),
+        loss=replace(Loss.unknown(Reason("db-altered", reason)), why=(f"{source.member}'s db: {reason}",)),
         revision_exact=False,
         bump=BLIND_BUMP,
         last_resort=True,
     )
 
 
-def _beside_others(source: Source, lives: Mapping[str, str]) -> Source:
-    """A source whose loss is not proven, beside dbs of another life: nothing is promised against a disk by what is only the
-    best of the rest."""
+def _beside_others(source: Source, other_incarnations: Mapping[str, str]) -> Source:
+    """Turn an unproven loss into an unknown one if any db is from another incarnation of the cluster.
+
+    Without the quorum proof, nothing limits the number of acknowledged writes that only such a db contains.
+    """
     loss = source.loss
-    mine = source.member if source.db else ""
-    why = next((why for name, why in lives.items() if name != mine), lives.get(mine, ""))
-    if not why or not loss.known or not loss.unproven:
+    db_owner = source.member if source.db else ""
+    reason = next(
+        (reason for name, reason in other_incarnations.items() if name != db_owner),
+        other_incarnations.get(db_owner, ""),
+    )
+    if not reason or not loss.known or not loss.unproven:
         return source
-    unknown = loss.unbounded(Reason("db-other-incarnation", why))
+    unknown = loss.unbounded(Reason("db-other-incarnation", reason))
     return replace(source, loss=unknown, bump=BLIND_BUMP)
 
 
 def loss_order(loss: Loss) -> tuple[bool, int, bool, bool]:
-    """Less is better: a known bound, a small one, a proven one, an exact one."""
+    """Return a sort key that prefers a known bound, then a smaller loss, then a proven one, then an exact one."""
     return not loss.known, loss.at_most, bool(loss.unproven), not loss.exact
 
 
 def _rank(source: Source, contradicted: bool) -> tuple[object, ...]:
-    """Less is better. Where no loss is known, the revision is all there is to go by; of two that come to
-    the same entry, the one whose db nothing contradicts."""
-    blind = 0 if source.loss.known else -source.revision
+    """Return the sort key of a source. Lower is better.
+
+    Sources with an unknown loss are ordered by revision. If two sources end at the same entry, a db that passed its
+    checks is preferred.
+    """
+    revision_order = 0 if source.loss.known else -source.revision
     return (
         *loss_order(source.loss),
-        blind,
+        revision_order,
         _ORDER[source.kind],
         -source.to_term,
         -source.to_index,
@@ -148,54 +177,57 @@ def _rank(source: Source, contradicted: bool) -> tuple[object, ...]:
 
 
 def counting(survey: Survey, cluster: ClusterView) -> tuple[MergedLog, ...]:
-    """The merged logs that are of this cluster, and whose dbs count."""
+    """Return the merged WALs that belong to this cluster and are not based on an untrusted db."""
     return tuple(merged for merged in survey.merged if _counts(merged, cluster))
 
 
 def _counts(merged: MergedLog, cluster: ClusterView) -> bool:
     names = {member.name for member in (*cluster.counted, *cluster.removed)}
-    follows = next((member for member in cluster.counted if member.name == merged.follows), None)
-    return follows is not None and (not merged.base or merged.base in names - set(cluster.diverged))
+    head = next((member for member in cluster.counted if member.name == merged.follows), None)
+    return head is not None and (not merged.base or merged.base in names - set(cluster.diverged))
 
 
-def _of_member(member: MemberEvidence, newest: LossBaseline, cluster: ClusterView) -> list[Source]:
-    db = member.db
-    if not isinstance(db, DbEvidence) or not db.sound or member.name in cluster.diverged:
+def _of_member(member: MemberEvidence, baseline: LossBaseline, cluster: ClusterView) -> list[Source]:
+    """Return the sources that a member provides on its own: its db with WAL replay, and its db alone."""
+    db = member.sound_db
+    if db is None or member.name in cluster.diverged:
         return []
-    stands = Point(index=db.applied_index, revision=db.revision, doubts=())
-    loss = loss_of(stands, db.applied_index, newest)
-    if why := another_term(member, newest):
-        loss = Loss.unknown(Reason("db-other-incarnation", why))
+    db_point = Point(index=db.applied_index, revision=db.revision, doubts=())
+    loss = loss_of(db_point, db.applied_index, baseline)
+    if reason := another_term(member, baseline):
+        loss = Loss.unknown(Reason("db-other-incarnation", reason))
     elif member.name in cluster.db_checks.forced and cluster.db_checks.apart:
         loss = Loss.unknown(cluster.db_checks.apart)
-    bare = _bare(member, loss, bump_for(loss, db.applied_index, newest, cluster))
-    tail = member.tail
-    if not isinstance(tail, ReplayResult) or tail.to_index <= tail.from_index:
-        return [bare]
-    shared = shared_to(member, newest, tail.to_index)
-    loss = loss_of(point_on(tail, db, shared), shared, newest)
-    if shared < tail.to_index:
-        loss = replace(loss, why=(*loss.why, f"behind entry {shared} its log is another than the highest one"))
-    own = replace(
-        bare,
+    db_only = _bare(member, loss, bump_for(loss, db.applied_index, baseline, cluster))
+    replay = member.replay
+    if replay is None or replay.to_index <= replay.from_index:
+        return [db_only]
+    shared = shared_to(member, baseline, replay.to_index)
+    loss = loss_of(point_on(replay, db, shared), shared, baseline)
+    if shared < replay.to_index:
+        loss = replace(
+            loss, why=(*loss.why, f"the member's WAL diverges from the most up-to-date WAL after entry {shared}")
+        )
+    with_wal = replace(
+        db_only,
         id=f"{member.name}: db + own log",
         kind="own log",
         wal_dir=member.wal.wal_dir if member.wal else member.wal_dir,
-        from_index=tail.from_index,
-        to_index=tail.to_index,
-        to_term=tail.to_term,
-        revision=tail.revision,
-        revision_exact=not tail.doubts,
+        from_index=replay.from_index,
+        to_index=replay.to_index,
+        to_term=replay.to_term,
+        revision=replay.revision,
+        revision_exact=not replay.doubts,
         loss=loss,
-        bump=bump_for(loss, db.applied_index, newest, cluster),
+        bump=bump_for(loss, db.applied_index, baseline, cluster),
     )
-    return [own, bare]
+    return [with_wal, db_only]
 
 
 def _bare(member: MemberEvidence, loss: Loss, bump: int) -> Source:
-    """A member's db alone."""
-    db = member.db
-    assert isinstance(db, DbEvidence)
+    """Return a source that uses a member's db without WAL replay."""
+    db = member.readable_db
+    assert db
     return Source(
         id=f"{member.name}: bare db",
         kind="bare db",
@@ -216,39 +248,39 @@ def _bare(member: MemberEvidence, loss: Loss, bump: int) -> Source:
     )
 
 
-def _of_merged(merged: MergedLog, newest: LossBaseline, cluster: ClusterView) -> Source:
-    tail = merged.tail
+def _of_merged(merged: MergedLog, baseline: LossBaseline, cluster: ClusterView) -> Source:
+    replay = merged.tail
     base = next((member for member in (*cluster.counted, *cluster.removed) if member.name == merged.base), None)
-    lies = base or next(member for member in cluster.counted if member.name == merged.follows)
-    db = base.readable_db if base is not None and base.readable_db else None
-    end = Point(index=tail.to_index, revision=tail.revision, doubts=tail.doubts, least=db.revision if db else 0)
-    loss = loss_of(end, tail.to_index, newest)
-    doubtful = [piece for piece in merged.pieces if not piece.proven]
-    if doubtful:
-        piece = doubtful[0]
-        where = f"entry {piece.first}" if piece.first == piece.last else f"entries {piece.first} to {piece.last}"
-        why = (
-            f"{where} are {piece.member}'s: {piece.why}"
-            if piece.first != piece.last
-            else f"{where} is {piece.member}'s: {piece.why}"
+    holder = base or next(member for member in cluster.counted if member.name == merged.follows)
+    db = base.readable_db if base else None
+    end = Point(index=replay.to_index, revision=replay.revision, doubts=replay.doubts, least=db.revision if db else 0)
+    loss = loss_of(end, replay.to_index, baseline)
+    unproven = [wal_slice for wal_slice in merged.pieces if not wal_slice.proven]
+    if unproven:
+        wal_slice = unproven[0]
+        entries = (
+            f"entry {wal_slice.first}"
+            if wal_slice.first == wal_slice.last
+            else f"entries {wal_slice.first} to {wal_slice.last}"
         )
-        loss = replace(loss, exact=False).doubted(Reason("merge-unproven", why))
+        reason = f"{entries} came from {wal_slice.member}'s WAL: {wal_slice.why}"
+        loss = replace(loss, exact=False).doubted(Reason("merge-unproven", reason))
     return Source(
         id=_name_of(merged),
         kind="merged log",
-        member=lies.name,
-        host=lies.host,
+        member=holder.name,
+        host=holder.host,
         db=db.path if db else "",
         modified=db.modified if db else "",
-        wal_dir=lies.wal_dir,
-        from_index=tail.from_index,
-        to_index=tail.to_index,
-        to_term=tail.to_term,
-        revision=tail.revision,
-        revision_exact=not tail.doubts,
+        wal_dir=holder.wal_dir,
+        from_index=replay.from_index,
+        to_index=replay.to_index,
+        to_term=replay.to_term,
+        revision=replay.revision,
+        revision_exact=not replay.doubts,
         saved_snapshot=db.saved_snapshot if db else False,
         loss=loss,
-        bump=bump_for(loss, db.consistent_index if db else 0, newest, cluster),
+        bump=bump_for(loss, db.consistent_index if db else 0, baseline, cluster),
         alarms=db.alarms if db else (),
         pieces=merged.pieces,
     )
@@ -257,5 +289,5 @@ def _of_merged(merged: MergedLog, newest: LossBaseline, cluster: ClusterView) ->
 def _name_of(merged: MergedLog) -> str:
     if merged.base:
         return f"merged log on {merged.base}'s db"
-    whose = {piece.member for piece in merged.pieces}
-    return f"{whose.pop()}: log from its first entry" if len(whose) == 1 else "merged log from its first entry"
+    members = {wal_slice.member for wal_slice in merged.pieces}
+    return f"{members.pop()}: log from its first entry" if len(members) == 1 else "merged log from its first entry"
