@@ -1,6 +1,6 @@
 """Stable codes for the reasons in a verdict, each with its meaning.
 
-Programs and tests read the codes; the text beside a code is for people and may be reworded. A released code keeps its
+Programs and tests read the codes; the accompanying text is for people and may be reworded. A released code keeps its
 meaning. The empty code means that there is no such reason, or that a version without codes saved the value.
 """
 

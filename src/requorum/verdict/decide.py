@@ -18,6 +18,7 @@ from requorum.verdict.codes import NoStartCode, Reason, text_of
 from requorum.verdict.explain import rolled_back
 from requorum.verdict.explain.text import (
     cluster_name,
+    describe_source,
     loss_text,
     read_proof,
     source_proof,
@@ -256,7 +257,7 @@ def _told(
             *read_proof(quorum_proof),
             *source_proof(best, loss_caveat),
         )
-        return f"rebuild from {best.id}: {loss_text(best.loss)}{loss_caveat}", proof
+        return f"rebuild from {describe_source(best)}: {loss_text(best.loss)}{loss_caveat}", proof
     if rule.outcome == model.REPLACE_MEMBERS:
         return in_its_place(observed.alive, survey, cluster), ()
     live, serving = observed.alive, [member.name for member in observed.alive.led]

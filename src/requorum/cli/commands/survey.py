@@ -56,6 +56,7 @@ def survey(
     from requorum.operations.blockers import Blockers
 
     command = obstacle = ""
+    notices: list[str] = []
     source_options = options.sources_again(snapshots=snapshots, seen_revision=seen_revision)
     if saved:
         report = operation.judged(operation.load(saved), seen_revision)
@@ -78,8 +79,7 @@ def survey(
             unfinished = [
                 item for item in Blockers(access, report, options.again(where)).items() if item.kind == "unfinished-run"
             ]
-        for item in unfinished:
-            console.console(err=options.for_programs(output)).print(f"unfinished: {render_status.unfinished(item)}")
+        notices = [f"unfinished: {render_status.unfinished(item)}" for item in unfinished]
         next_command.remember(report.survey, report.verdict)
         if not options.for_programs(output):
             from requorum.operations import plan
@@ -92,9 +92,18 @@ def survey(
                     report.survey, report.verdict, options.again(where, powered_off), source_options
                 )
     if options.for_programs(output):
+        for notice in notices:
+            console.console(err=True).print(notice)
         render.data(report, output, [source.id for source in report.verdict.sources])
     else:
         wide = output == "wide"
         render.survey_and_verdict(
-            report.survey, report.verdict, wide=wide, explain=explain or wide, following=command, needs=obstacle
+            report.survey,
+            report.verdict,
+            wide=wide,
+            explain=explain or wide,
+            following=command,
+            needs=obstacle,
+            notices=notices,
+            one_screen=True,
         )

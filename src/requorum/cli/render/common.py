@@ -1,30 +1,37 @@
 """Print reports as JSON or YAML, or as text and tables for an 80-column terminal."""
 
+import enum
 import io
+import math
 import re
 from collections.abc import Sequence
+from dataclasses import dataclass, replace
 from typing import Any
 
 import msgspec
+from rich.cells import cell_len
 from rich.table import Table
+from rich.text import Text
 from ruamel.yaml import YAML
 from ruamel.yaml.representer import RoundTripRepresenter
 
 from requorum.cli import options
-from requorum.cli.render import repeats
+from requorum.cli.render import finding_groups, repeats, source_list
 from requorum.cli.terminal import console
-from requorum.evidence.model import DbEvidence, MemberEvidence, Survey, Unknown
+from requorum.evidence.model import SHORT, DbEvidence, MemberEvidence, Survey, Unknown
 from requorum.proof.prove import Proof
+from requorum.verdict import model
 from requorum.verdict.checks.members import not_seen
-from requorum.verdict.explain.rolled_back import full_loss_text
 from requorum.verdict.explain.summary import Brief, brief
 from requorum.verdict.model import Finding, Source, Verdict
 from requorum.verdict.rules import facts_of, why_of
 
-BEST = 3
-"""So many sources are shown where there is nothing to choose."""
-_LEVELS = {"danger": "bold red", "warning": "yellow", "info": ""}
-_COLOURS = {"healthy": "green", "start as is": "green", "rebuild": "yellow", "replace members": "yellow"}
+MAX_SOURCES = 3
+"""The number of sources listed by default when the verdict already recommends one."""
+MAX_ROWS = 23
+"""The height of a standard 24-row terminal, minus one row for the shell prompt."""
+_LEVEL_STYLES = {"danger": "bold red", "warning": "yellow", "info": ""}
+_VERDICT_COLORS = {"healthy": "green", "start as is": "green", "rebuild": "yellow", "replace members": "yellow"}
 
 
 class _Representer(RoundTripRepresenter):
@@ -81,129 +88,240 @@ def survey_and_verdict(
     following: str = "",
     needs: str = "",
     named: Source | None = None,
+    notices: Sequence[str] = (),
+    one_screen: bool = False,
 ) -> None:
-    """The verdict with what it means, what was surveyed and found, and what the cluster can be rebuilt from. ``explain``: with
-    the proof; ``following``: the command that leads on; ``needs``: what it would be refused for; ``named``: the
-    source that the operator has chosen."""
-    out = console.console()
-    _verdict(verdict, brief(survey, verdict, named), following, needs)
-    states = [
-        repeats.is_news(("member", one.name), (one.status is not None, _files(survey, one))) for one in survey.members
-    ]
-    if any(states):
-        out.print()
-        out.print(_members(survey, wide=wide))
-    for snapshot in survey.snapshots:
-        what = snapshot.db.unknown if isinstance(snapshot.db, Unknown) else f"revision {snapshot.db.revision}"
-        where = f"{snapshot.host}:{snapshot.path} (found)" if snapshot.found and snapshot.host else snapshot.path
-        if repeats.is_news(("snapshot", where), what):
-            out.print(f"snapshot {where}: {what}")
-    if news := [finding for finding in verdict.findings if repeats.is_news(finding)]:
-        out.print()
-        findings(sorted(news, key=lambda finding: list(_LEVELS).index(finding.level)))
-    listed = (
-        verdict.sources and verdict.kind not in ("healthy", "replace members") and (explain or verdict.start is None)
+    """Print a verdict, followed by the members, the findings and the rebuild sources.
+
+    - ``explain``: print everything, including the matching rule and the proof.
+    - ``following``: the command to run next.
+    - ``needs``: the reason why that command would be refused.
+    - ``named``: the source that the operator has chosen.
+    - ``notices``: lines to print above the verdict because they override it, such as unfinished runs.
+    - ``one_screen``: on a terminal, omit details to fit ``MAX_ROWS``. Do not use this before a confirmation prompt.
+    """
+    screen = console.console()
+    page = _VerdictPage(
+        screen=screen,
+        survey=survey,
+        verdict=verdict,
+        headline=brief(survey, verdict, named),
+        command=following,
+        obstacle=needs,
+        notices=notices,
+        wide=wide,
+        explain=explain,
     )
-    if listed and repeats.is_news("sources", [(source.id, source.revision, source.loss) for source in verdict.sources]):
-        out.print()
-        shown = verdict.sources if explain or verdict.kind == "undecided" else verdict.sources[:BEST]
-        out.print(_sources(survey, shown))
-        if len(shown) < len(verdict.sources):
-            out.print(f"   and {len(verdict.sources) - len(shown)} more")
-    if explain:
-        out.print()
-        for fact, others in facts_of(verdict.rule_code):
-            out.item("- ", fact + (f" (so not rule {', '.join(others)})" if others else ""))
-        for line in (f"rule {verdict.rule}: {why_of(verdict.rule_code)}", *verdict.proof):
-            out.item("- ", line)
-    elif verdict.proof and repeats.is_news("why"):
-        out.print("", "why: the same with --explain", sep="\n")
+    page.print(page.choose_omissions() if one_screen and screen.is_terminal and not explain else _Detail(0))
 
 
-def findings(found: Sequence[Finding], *, named: bool = False) -> None:
-    """A line for each; what goes for several members is said once. ``named``: with what an inventory calls a warning."""
-    subjects: dict[tuple[str, str], list[str]] = {}
-    for finding in found:
-        name = f" [{finding.name}]" if named and finding.name and finding.level == "warning" else ""
-        subjects.setdefault((finding.level, finding.text + name), []).append(finding.subject)
-    for (level, text), who in subjects.items():
-        console.console().print(
-            console.styled((f"{level}: ", _LEVELS[level]), f"{', '.join(dict.fromkeys(who))}: {text}")
-        )
+def findings(items: Sequence[Finding], *, named: bool = False) -> None:
+    """Print findings, merging those that several members share.
 
-
-def _verdict(verdict: Verdict, short: Brief, following: str, needs: str) -> None:
-    """What to do, what is lost, how sure that is, how old the data is, what is missing."""
-    out = console.console()
-    if not repeats.is_news("verdict", (verdict.kind, short.what, short.loss, short.sure, short.because)):
-        out.print("The verdict is unchanged.")
-        return
-    out.print(console.styled("verdict: ", (verdict.kind, f"bold {_COLOURS.get(verdict.kind, 'red')}")))
-    if following and not verdict.refusal:
-        out.print(console.styled("  type: ", (following, "bold")), soft_wrap=True)
-    out.item("  what: ", short.what)
-    if short.loss:
-        out.item("  loss: ", console.styled((short.loss, "bold")))
-    out.item("  sure: ", console.styled((short.sure, "bold"), f": {short.because}"))
-    if short.age:
-        out.item("  age:  ", short.age)
-    if verdict.refusal:
-        needs = "; ".join(filter(None, [f"refused: {verdict.refusal}", verdict.refusal_hint]))
-    if needs:
-        out.item("  need: ", console.styled((needs, "yellow")))
-
-
-def _members(survey: Survey, *, wide: bool) -> Table:
-    columns = ["member", "state", ">log term/index", ">db revision", ">replayed to", "files"]
-    made = table(*columns, *(("data dir", "member id") if wide else ()))
-    for member in survey.members:
-        made.add_row(*_member_row(survey, member), *(_wide(member) if wide else ()))
-    return made
-
-
-def _wide(member: MemberEvidence) -> tuple[str, str]:
-    own = f"{member.wal.member_id:x}" if member.wal else "?"
-    return member.data_dir, own
-
-
-def _member_row(survey: Survey, member: MemberEvidence) -> list[str]:
-    running = member.known_process is not None and member.known_process.running
-    running = running or member.status is not None
-    log = f"{member.wal.last_term}/{member.wal.last_index}" if member.wal else "-"
-    db = str(member.readable_db.revision) if member.readable_db else "-"
-    replayed = "-"
-    if member.replay:
-        replayed = str(member.replay.revision) if not member.replay.doubts else f"<= {member.replay.revision}"
-    return [
-        member.name,
-        "running" if running else "unknown" if not_seen(survey, member) else "stopped",
-        log,
-        db,
-        replayed,
-        _files(survey, member),
+    With ``named``, append the name under which an inventory can accept each warning.
+    """
+    labeled = [
+        replace(item, text=f"{item.text} [{item.name}]") if named and item.name and item.level == "warning" else item
+        for item in items
     ]
+    _print_merged(console.console(), labeled)
 
 
-def _files(survey: Survey, member: MemberEvidence) -> str:
+def _print_merged(screen: console.Screen, items: Sequence[Finding]) -> None:
+    for item in finding_groups.merge_identical(items):
+        screen.print(console.styled((f"{item.level}: ", _LEVEL_STYLES[item.level]), f"{item.subject}: {item.text}"))
+
+
+class _Detail(enum.Flag):
+    """The parts of the verdict screen that may be omitted, least important first."""
+
+    DAMAGE_POSITIONS = enum.auto()
+    EXTRA_SOURCES = enum.auto()
+    INFO_FINDINGS = enum.auto()
+    SNAPSHOT_LIST = enum.auto()
+    RULE = enum.auto()
+    AGE = enum.auto()
+    WARNING_TEXT = enum.auto()
+    MEMBER_TABLE = enum.auto()
+    SOURCE_NOTES = enum.auto()
+    BLANK_LINES = enum.auto()
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class _VerdictPage:
+    """The verdict screen. Each method that prints a section returns labels for the details that it omitted."""
+
+    screen: console.Screen
+    survey: Survey
+    verdict: Verdict
+    headline: Brief
+    command: str
+    obstacle: str
+    notices: Sequence[str]
+    wide: bool
+    explain: bool
+
+    def choose_omissions(self) -> _Detail:
+        """Return the details to omit so that the page fits ``MAX_ROWS``, or comes as close to that as possible."""
+        omit = _Detail.DAMAGE_POSITIONS
+        if self._height(omit) <= MAX_ROWS:
+            return omit
+        omit = ~_Detail(0)
+        limit = max(MAX_ROWS, self._height(omit))
+        for detail in reversed(list(~_Detail.DAMAGE_POSITIONS)):
+            if self._height(omit & ~detail) <= limit:
+                omit &= ~detail
+        return omit
+
+    def _height(self, omit: _Detail) -> int:
+        # A trial needs its own record of repeats, or its output would count as already printed.
+        with repeats.suppressed(), self.screen.capture() as capture:
+            self.print(omit)
+        lines = Text.from_ansi(capture.get()).plain.splitlines()
+        return sum(math.ceil(cell_len(line) / self.screen.width) or 1 for line in lines)
+
+    def print(self, omit: _Detail) -> None:
+        """Print the page without the details in ``omit``, and end with a line that lists what was omitted."""
+        verdict = self.verdict
+        for notice in self.notices:
+            self.screen.print(notice)
+        sections = (self._print_headline, self._print_members, self._print_findings, self._print_sources)
+        omitted = [label for print_section in sections for label in print_section(omit)]
+        if self.explain:
+            self.screen.print()
+            for fact, letters in facts_of(verdict.rule_code):
+                self.screen.item("- ", fact + (f" (excludes rule {', '.join(letters)})" if letters else ""))
+            for line in (f"rule {verdict.rule}: {why_of(verdict.rule_code)}", *verdict.proof):
+                self.screen.item("- ", line)
+        elif (omitted or verdict.proof) and repeats.is_news("footer"):
+            self._separate(omit)
+            self.screen.print(f"add --explain to see {', '.join(omitted) or 'the reasoning'}")
+
+    def _separate(self, omit: _Detail) -> None:
+        if _Detail.BLANK_LINES not in omit:
+            self.screen.print()
+
+    def _print_headline(self, omit: _Detail) -> list[str]:
+        screen, verdict, headline = self.screen, self.verdict, self.headline
+        reason, omitted = headline.because, []
+        if not repeats.is_news("verdict", (verdict.kind, headline.what, headline.loss, headline.sure, reason)):
+            screen.print("The verdict is unchanged.")
+            return []
+        screen.print(console.styled("verdict: ", (verdict.kind, f"bold {_VERDICT_COLORS.get(verdict.kind, 'red')}")))
+        screen.print(f"  summary: {headline.what}")
+        if headline.loss:
+            # An unknown loss usually ends with the reason that the next line gives.
+            screen.print(console.styled("  loss: ", (headline.loss.removesuffix(f": {reason}"), "bold")))
+        if headline.sure not in ("seen", "undecided"):
+            screen.print(console.styled("  ", (headline.sure, "bold"), f": {reason}"))
+        elif reason not in headline.what:
+            if _Detail.RULE in omit:
+                omitted.append("the rule")
+            else:
+                screen.print(f"  {'reason' if headline.sure == 'seen' else 'undecided'}: {reason}")
+        # The age of a backup may be the only indication of how much is lost.
+        from_backup = verdict.source is not None and verdict.source.kind == model.SNAPSHOT
+        if headline.age and _Detail.AGE in omit and not from_backup:
+            omitted.append("data age")
+        elif headline.age:
+            screen.print(f"  age: {headline.age}")
+        if verdict.refusal:
+            refusal = "; ".join(filter(None, [verdict.refusal, verdict.refusal_hint]))
+            screen.print(console.styled("  refused: ", (refusal, "yellow")))
+            return omitted
+        if self.obstacle:
+            screen.print(console.styled("  blocked: ", (self.obstacle, "yellow")))
+        if self.command:
+            screen.print(console.styled("  type: ", (self.command, "bold")), soft_wrap=True)
+        return omitted
+
+    def _print_members(self, omit: _Detail) -> list[str]:
+        survey, omitted = self.survey, []
+        changed = [
+            repeats.is_news(("member", member.name), (member.status is not None, _file_state(survey, member)))
+            for member in survey.members
+        ]
+        if _Detail.MEMBER_TABLE in omit:
+            omitted.append("members")
+        elif any(changed):
+            self._separate(omit)
+            self.screen.print(_member_table(survey, wide=self.wide))
+        if survey.snapshots and _Detail.SNAPSHOT_LIST in omit:
+            return [*omitted, "snapshots"]
+        for snapshot in survey.snapshots:
+            state = snapshot.db.unknown if isinstance(snapshot.db, Unknown) else f"revision {snapshot.db.revision}"
+            location = f"{snapshot.host}:{snapshot.path} (found)" if snapshot.found and snapshot.host else snapshot.path
+            if repeats.is_news(("snapshot", location), state):
+                self.screen.print(f"snapshot {location}: {state}")
+        return omitted
+
+    def _print_findings(self, omit: _Detail) -> list[str]:
+        complete = [finding for finding in self.verdict.findings if repeats.is_news(finding)]
+        if not self.explain:
+            complete = finding_groups.generalize_paths(self.survey, complete)
+        shown = complete
+        if _Detail.INFO_FINDINGS in omit:
+            shown = [finding for finding in shown if finding.level != "info" or finding_groups.is_essential(finding)]
+        if _Detail.DAMAGE_POSITIONS in omit:
+            shown = finding_groups.abridge(shown, only_damage=_Detail.WARNING_TEXT not in omit)
+        if shown:
+            self._separate(omit)
+            _print_merged(self.screen, sorted(shown, key=lambda finding: list(_LEVEL_STYLES).index(finding.level)))
+        return [] if set(shown) == set(complete) else ["full findings"]
+
+    def _print_sources(self, omit: _Detail) -> list[str]:
+        verdict = self.verdict
+        shown: Sequence[Source] = verdict.sources
+        if verdict.kind in (model.HEALTHY, model.REPLACE_MEMBERS) or (verdict.start and not self.explain):
+            return []
+        if not repeats.is_news("sources", [(source.id, source.revision, source.loss) for source in shown]):
+            return []
+        if verdict.kind == model.UNDECIDED:
+            shown = source_list.without_redundant(shown) if _Detail.EXTRA_SOURCES in omit else shown
+        elif not self.explain:
+            shown = () if _Detail.EXTRA_SOURCES in omit else shown[:MAX_SOURCES]
+        reasons = _Detail.SOURCE_NOTES not in omit
+        if shown:
+            self._separate(omit)
+            source_list.print_sources(self.screen, self.survey, verdict, shown, reasons=reasons)
+        if not reasons and any(source_list.needs_reason(verdict, source) for source in shown):
+            return ["all source details"]
+        hidden = len(verdict.sources) - len(shown)
+        return [f"{hidden} {'more ' if shown else ''}source{'s' * (hidden > 1)}"] if hidden else []
+
+
+def _member_table(survey: Survey, *, wide: bool) -> Table:
+    columns = ["member", "state", ">WAL term/index", ">db revision", ">after replay", "files"]
+    result = table(*columns, *(("data dir", "member ID") if wide else ()))
+    for member in survey.members:
+        wal, replay = member.wal, member.replay
+        running = member.status or (member.known_process and member.known_process.running)
+        result.add_row(
+            member.name,
+            "running" if running else "unknown" if not_seen(survey, member) else "stopped",
+            f"{wal.last_term}/{wal.last_index}" if wal else "-",
+            str(member.readable_db.revision) if member.readable_db else "-",
+            f"{'<= ' if replay.doubts else ''}{replay.revision}" if replay else "-",
+            _file_state(survey, member),
+            *((member.data_dir, f"{wal.member_id:x}" if wal else "?") if wide else ()),
+        )
+    return result
+
+
+def _file_state(survey: Survey, member: MemberEvidence) -> str:
     if not_seen(survey, member):
-        return "not read" if member.reachable else "not reached"
-    words = []
-    for name, part in (("log", member.log), ("db", member.db)):
-        if isinstance(part, Unknown):
-            words.append(f"no {name}")
-        elif part.faults:
-            words.append(f"{name} damaged")
-        elif isinstance(part, DbEvidence) and not part.sound:
-            words.append("db lacks revisions")
-    return ", ".join(words) or "sound"
-
-
-def _sources(survey: Survey, sources: Sequence[Source]) -> Table:
-    made = table("", "source", ">revision", "loss")
-    for number, source in enumerate(sources, 1):
-        about = "" if source.revision_exact else "<= "
-        made.add_row(str(number), source.id, f"{about}{source.revision}", full_loss_text(survey, source))
-    return made
+        return "not read" if member.reachable else "unreachable"
+    problems = []
+    for name, file in (("WAL", member.wal), ("db", member.readable_db)):
+        if file is None:
+            problems.append(f"no {name}")
+        elif file.faults:
+            problems.append(f"{name} damaged")
+        elif isinstance(file, DbEvidence):
+            problems += [] if file.sound else ["db lacks revisions"]
+        elif file.end == SHORT:
+            problems.append("WAL truncated")
+    return ", ".join(problems) or "intact"
 
 
 def rows(found: Proof, *, wide: bool = False) -> None:

@@ -180,7 +180,7 @@ def _folder(member: MemberEvidence, directory: FoundFolder) -> tuple[FindingCode
     reference = f" (referenced in {directory.named_in})" if directory.named_in else ""
     text = f"{directory.path}{reference} contains data from {owner} ({extent})"
     quoted = quote(directory.path)
-    advice = f"run `requorum survey {quoted}` to inspect it, or build a snapshot from it with `requorum rebuild {quoted} -o FILE`"
+    advice = f"inspect it with `requorum survey {quoted}`, or build a snapshot from it with `requorum rebuild {quoted} -o FILE`"
     if wal is None and db is None:
         cause = "the data may have been moved, or the configured path may have changed"
         return "data-moved", "danger", f"the data dir {member.data_dir} has no data, but {text}; {cause}; {advice}"

@@ -7,7 +7,7 @@ from typing import Literal
 from requorum.evidence.model import Survey
 from requorum.verdict import model
 from requorum.verdict.explain import rolled_back
-from requorum.verdict.explain.text import loss_text
+from requorum.verdict.explain.text import describe_source, loss_text
 from requorum.verdict.loss.quorum_proof import start_loss
 from requorum.verdict.model import Loss, Source, Verdict
 from requorum.verdict.rules import why_of
@@ -35,7 +35,7 @@ class Brief:
 def brief(survey: Survey, verdict: Verdict, named: Source | None = None) -> Brief:
     """Summarize a verdict. If the operator has chosen a source, summarize the rebuild from that source instead."""
     if source := named or (verdict.source if verdict.kind == model.REBUILD else None):
-        description = f"rebuild from {source.id}" + (" (your choice)" if named else "")
+        description = f"rebuild from {describe_source(source)}" + (f' (you chose "{source.id}")' if named else "")
         return _of_recovery(survey, verdict, description, source, source.modified)
     if verdict.start is not None:
         started, excluded = verdict.start.members, ", ".join(member.member for member in verdict.start.left_behind)

@@ -20,6 +20,18 @@ def who_leads(names: Sequence[str]) -> str:
     return f"{', '.join(names)} {'is' if len(names) == 1 else 'are'} running with a leader"
 
 
+def describe_source(source: Source) -> str:
+    """Return a readable name for a source, such as "m1's db and WAL"."""
+    if not source.db:
+        return f"the WAL entries of {', '.join(dict.fromkeys(wal_slice.member for wal_slice in source.pieces))}"
+    return {
+        model.OWN_LOG: f"{source.member}'s db and WAL",
+        model.MERGED_LOG: f"{source.member}'s db and the merged WAL",
+        model.BARE_DB: f"{source.member}'s db alone",
+        model.SNAPSHOT: source.id,
+    }[source.kind]
+
+
 def loss_text(loss: Loss) -> str:
     """Describe a loss, such as "at most 3 writes lost (unproven)"."""
     if not loss.known:

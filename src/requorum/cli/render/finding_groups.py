@@ -1,0 +1,68 @@
+"""Combine findings for display, so that a problem shared by several members is printed once."""
+
+from collections.abc import Callable, Hashable, Iterable, Sequence
+from dataclasses import replace
+
+from requorum.evidence.model import Survey
+from requorum.verdict.codes import FINDINGS
+from requorum.verdict.model import Finding
+
+_MISSING_FILE_CODES = ("wal-missing", "wal-not-read", "db-missing", "db-not-read")
+_DAMAGE_CODES = ("wal-damaged", "wal-truncated", "db-damaged")
+_BROAD_CODES = ("hazardous-setting", "wal-recreated")
+"""Codes that cover several causes, so that their description cannot replace the text of a finding."""
+_DATA_AT_RISK_CODES = ("data-not-compared", "writes-not-confirmed", "writes-rolled-back")
+
+
+def is_essential(finding: Finding) -> bool:
+    """Return whether a finding must be printed in full, because it is a danger or explains how to preserve data."""
+    return finding.level == "danger" or finding.code in _DATA_AT_RISK_CODES
+
+
+def merge_identical(findings: Iterable[Finding]) -> list[Finding]:
+    """Merge findings that have the same level and text into one that names all of their subjects."""
+    return [
+        replace(group[0], subject=", ".join(dict.fromkeys(finding.subject for finding in group)))
+        for group in _group_by(findings, lambda finding: (finding.level, finding.text))
+    ]
+
+
+def generalize_paths(survey: Survey, findings: Sequence[Finding]) -> list[Finding]:
+    """Replace the data dir with a placeholder in findings about missing files that differ only in that path."""
+    data_dirs = {member.name: member.data_dir for member in survey.members if member.data_dir}
+
+    def generic_text(finding: Finding) -> str:
+        if finding.code in _MISSING_FILE_CODES and finding.subject in data_dirs:
+            return finding.text.replace(f" {data_dirs[finding.subject]}/", " <data dir>/")
+        return finding.text
+
+    return [
+        replace(finding, text=generic_text(finding)) if len({other.text for other in group}) > 1 else finding
+        for group in _group_by(findings, generic_text)
+        for finding in group
+    ]
+
+
+def abridge(findings: Sequence[Finding], *, only_damage: bool) -> list[Finding]:
+    """Replace the text of non-essential findings with the description of their code, if that is shorter.
+
+    With ``only_damage``, do this only for file damage that several members have at different positions.
+    """
+    abridged: list[Finding] = []
+    for group in _group_by(findings, lambda finding: (finding.level, finding.code)):
+        first, texts = group[0], {finding.text for finding in group}
+        description = "" if first.code in _BROAD_CODES else FINDINGS.get(first.code, "").removesuffix(".")
+        shared = len(texts) > 1 and len({finding.subject for finding in group}) > 1
+        eligible = not is_essential(first) and (not only_damage or (shared and first.code in _DAMAGE_CODES))
+        if eligible and 0 < len(description) < sum(map(len, texts)):
+            abridged += [replace(finding, text=description[0].lower() + description[1:]) for finding in group]
+        else:
+            abridged += group
+    return abridged
+
+
+def _group_by(findings: Iterable[Finding], key: Callable[[Finding], Hashable]) -> Iterable[list[Finding]]:
+    groups: dict[Hashable, list[Finding]] = {}
+    for finding in findings:
+        groups.setdefault(key(finding), []).append(finding)
+    return groups.values()

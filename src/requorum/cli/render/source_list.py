@@ -1,0 +1,66 @@
+"""Print the ranked rebuild sources, each with its loss and the ID that ``--source`` accepts."""
+
+from collections.abc import Sequence
+
+from requorum.cli.terminal import console
+from requorum.evidence.model import Survey
+from requorum.evidence.revision_bumps import may_include_bump
+from requorum.verdict import model
+from requorum.verdict.explain import rolled_back
+from requorum.verdict.model import Source, Verdict
+
+_KIND_LABELS = {
+    model.OWN_LOG: "db + WAL",
+    model.MERGED_LOG: "merged WAL",
+    model.BARE_DB: "db only",
+    model.SNAPSHOT: "snapshot",
+}
+
+
+def without_redundant(sources: Sequence[Source]) -> list[Source]:
+    """Drop each db-only source that ranks below the same db with WAL replay. Every timeline keeps a source."""
+    return [
+        source
+        for rank, source in enumerate(sources)
+        if source.kind != model.BARE_DB
+        or not any(better.kind == model.OWN_LOG and better.member == source.member for better in sources[:rank])
+    ]
+
+
+def needs_reason(verdict: Verdict, source: Source) -> bool:
+    """Return whether a source's loss is unknown for a reason that the verdict's summary does not give."""
+    return not source.loss.known and any(reason not in verdict.summary for reason in source.loss.why[:1])
+
+
+def print_sources(
+    screen: console.Screen, survey: Survey, verdict: Verdict, sources: Sequence[Source], *, reasons: bool
+) -> None:
+    """Print ``sources`` with their rank in ``verdict``.
+
+    A loss that does not fit its column gets a footnote. With ``reasons``, so does an unknown loss.
+    """
+    lines = [("", "source", "revision", "writes lost", "ID for --source")]
+    footnotes: dict[str, list[str]] = {}
+    for source in sources:
+        rank, loss = str(verdict.sources.index(source) + 1), source.loss
+        complex_loss = rolled_back.not_in(survey, source) or (not loss.exact and may_include_bump(loss.at_most))
+        if complex_loss or (reasons and needs_reason(verdict, source)):
+            footnotes.setdefault(rolled_back.full_loss_text(survey, source), []).append(rank)
+        label = _KIND_LABELS[source.kind] if source.db else "WAL only"
+        revision = f"{'' if source.revision_exact else '<= '}{source.revision}"
+        lines.append((rank, label, revision, "see below" if complex_loss else _format_loss(source), source.id))
+    # A rich table would break a long ID in the middle of a path, so the columns are aligned here.
+    widths = [max(len(line[column]) for line in lines) for column in range(4)]
+    for *cells, source_id in lines:
+        prefix = "".join(f"{cell:{align}{width}}  " for cell, align, width in zip(cells, "<<><", widths, strict=True))
+        screen.item(prefix, source_id)
+    for text, ranks in footnotes.items():
+        screen.print(f"note: source{'s' * (len(ranks) > 1)} {', '.join(ranks)}: {text}")
+
+
+def _format_loss(source: Source) -> str:
+    loss = source.loss
+    if not loss.known:
+        return "unknown (last resort)" if source.last_resort else "unknown"
+    count = str(loss.at_most) if loss.exact or not loss.at_most else f"at most {loss.at_most}"
+    return count + (" (unproven)" if loss.unproven else "")

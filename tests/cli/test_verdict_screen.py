@@ -1,0 +1,196 @@
+"""The default output of ``requorum survey`` fits an 80x24 terminal, and never omits what a decision depends on."""
+
+import contextlib
+import io
+import json
+import math
+import re
+from dataclasses import replace
+from random import Random
+
+import pytest
+
+from requorum.cli import next_command
+from requorum.cli.registry import cli
+from requorum.cli.render import common as render
+from requorum.cli.terminal import host_options
+from requorum.rehearsal import damage
+from requorum.verdict.decide import decide
+from requorum.verdict.explain.summary import brief
+from requorum.verdict.model import Finding
+from tests.fixtures import archive, store
+from tests.property.lives.past import drawn
+from tests.property.lives.reported import survey_of
+from tests.property.lives.surroundings import surrounded
+
+ROWS = 23
+"""The shell prompt takes the last row."""
+
+
+class Terminal(io.StringIO):
+    def isatty(self):
+        return True
+
+
+@pytest.fixture(autouse=True)
+def standard_terminal(monkeypatch):
+    for name, value in {"COLUMNS": "80", "LINES": "24", "TERM": "xterm"}.items():
+        monkeypatch.setenv(name, value)
+    host_options.remember(())
+    yield
+    host_options.remember(())
+
+
+def capture(action, stream=Terminal):
+    with contextlib.redirect_stdout(stream()) as output:
+        action()
+    return re.sub(r"\x1b\[[\d;]*m", "", output.getvalue())
+
+
+def screen_of(survey, verdict, stream=Terminal, **overrides):
+    options = {"explain": False, "one_screen": True, "following": next_command.on_hosts(survey, verdict, ())}
+    return capture(lambda: render.survey_and_verdict(survey, verdict, **options | overrides), stream)
+
+
+def height(screen):
+    return sum(math.ceil(len(line) / 80) or 1 for line in screen.splitlines())
+
+
+def shows(screen, text):
+    """Return whether ``text`` is on the screen, ignoring the whitespace and punctuation that wrapping changes."""
+    return re.sub(r"\W", "", text) in re.sub(r"\W", "", screen)
+
+
+def assert_essentials(screen, survey, verdict):
+    headline = brief(survey, verdict)
+    assert screen.startswith(f"verdict: {verdict.kind}\n")
+    required = [
+        headline.what,
+        verdict.refusal or next_command.on_hosts(survey, verdict, ()),
+        *headline.loss.split(": "),
+    ]
+    required += [finding.text for finding in verdict.findings if finding.level == "danger"]
+    if headline.sure == "unproven":
+        required.append(f"unproven: {headline.because}")
+    if next_command.can_choose(survey, verdict):
+        best_per_db = {(source.member, source.db): source for source in reversed(verdict.sources)}
+        required += [source.id for source in best_per_db.values()]
+    assert [text for text in required if not shows(screen, text)] == [], screen
+    if any(not shows(screen, finding.text) for finding in verdict.findings):
+        assert "--explain" in screen or shows(screen, "<data dir>/"), screen
+
+
+def simulated_disasters(size, fault, count):
+    """Yield surveys of ``count`` clusters after a power cut, with ``fault`` on every disk or one unreachable host."""
+    lives = (life for seed in range(10_000) if len((life := drawn(seed, plain=True)).disks) == size)
+    for _, life in zip(range(count), lives, strict=False):
+        if fault == "host gone":
+            life.silent = {max(life.disks)}
+        elif fault != "power cut":
+            for number in life.disks:
+                life.damage(number, fault)
+        yield survey_of(life)
+
+
+@pytest.mark.parametrize("size", [3, 5])
+@pytest.mark.parametrize("fault", ["power cut", "hole", "bad db", "gone", "host gone"])
+def test_ordinary_simulated_disasters_fit(size, fault):
+    for survey in simulated_disasters(size, fault, 5):
+        verdict = decide(survey)
+        screen = screen_of(survey, verdict)
+        assert_essentials(screen, survey, verdict)
+        assert height(screen) <= ROWS, screen
+
+
+def test_random_disasters_keep_the_essentials_and_mostly_fit():
+    fits = []
+    for seed in range(80):
+        survey = survey_of(surrounded(seed))
+        verdict = decide(survey)
+        screen = screen_of(survey, verdict)
+        assert_essentials(screen, survey, verdict)
+        fits.append(height(screen) <= ROWS)
+    assert sum(fits) >= 0.85 * len(fits)
+
+
+@pytest.fixture
+def cluster(tmp_path, binaries_dir, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path / "state"))
+    return archive.unpack(store.path_of("trio", "3.5"), tmp_path, binaries_dir)
+
+
+def run_survey(cluster, *options):
+    data_dirs = [str(member.data_dir.relative_to(cluster.root)) for member in cluster.members]
+    return capture(lambda: cli.main(["survey", *data_dirs, *options], standalone_mode=False))
+
+
+@pytest.mark.parametrize("options", [(), ("--verify",)])
+@pytest.mark.parametrize("harm", [damage.none, damage.last_wal_flipped, damage.db_cut, damage.wal_gone])
+def test_stored_disks_fit(cluster, harm, options):
+    for seed, member in enumerate(cluster.members):
+        harm(member.data_dir, Random(seed))
+    screen = run_survey(cluster, *options)
+    assert screen.startswith("verdict: ")
+    assert height(screen) <= ROWS, screen
+
+
+def test_only_a_backup_fits_and_shows_its_age(cluster):
+    for member in cluster.members:
+        damage.wal_gone(member.data_dir, Random(0))
+        damage.db_gone(member.data_dir, Random(0))
+    (backup,) = cluster.root.glob("*.db")
+    screen = run_survey(cluster, "--verify", "--snapshot", backup.name)
+    assert height(screen) <= ROWS, screen
+    assert "  unproven: " in screen
+    assert "  age: " in screen
+    assert screen.count("no db: ") == 1, screen
+
+
+def test_an_undecided_verdict_fits_and_shows_a_source_for_each_timeline():
+    survey = survey_of(drawn(1294))
+    verdict = decide(survey)
+    screen = screen_of(survey, verdict)
+    assert verdict.rule_code == "timelines-diverge"
+    assert_essentials(screen, survey, verdict)
+    assert height(screen) <= ROWS, screen
+
+
+def test_shared_damage_is_printed_once_but_json_and_explain_have_each_member(cluster):
+    for seed, member in enumerate(cluster.members):
+        damage.last_wal_flipped(member.data_dir, Random(seed))
+    findings = json.loads(run_survey(cluster, "--verify", "-o", "json"))["verdict"]["findings"]
+    texts = {finding["subject"]: finding["text"] for finding in findings if finding["code"] == "wal-damaged"}
+    assert len(texts) == 3
+    screen, explained = run_survey(cluster, "--verify"), run_survey(cluster, "--verify", "--explain")
+    assert f"warning: {', '.join(texts)}: " in screen
+    assert all(shows(explained, text) and not shows(screen, text) for text in texts.values())
+
+
+def crowded(level, code):
+    """Return a survey and a verdict with more findings than one screen can hold."""
+    (survey,) = simulated_disasters(5, "power cut", 1)
+    findings = tuple(Finding(level=level, code=code, subject="m1", text=f"problem {n} of 30") for n in range(30))
+    return survey, replace(decide(survey), findings=findings)
+
+
+@pytest.mark.parametrize(("level", "code"), [("danger", "disk-io-errors"), ("info", "writes-not-confirmed")])
+def test_the_screen_overflows_rather_than_hide_a_risk_or_refusal(level, code):
+    survey, verdict = crowded(level, code)
+    screen = screen_of(survey, replace(verdict, refusal="wrong version", refusal_hint="install 3.5"))
+    assert all(finding.text in screen for finding in verdict.findings)
+    assert "refused: wrong version; install 3.5" in screen
+
+
+def test_notices_and_obstacles_are_kept_and_count_toward_the_height():
+    notice, obstacle = "unfinished: " + "run " * 50, "m5 is unreachable " * 18
+    screen = screen_of(*crowded("warning", "clock-skew"), notices=[notice], needs=obstacle)
+    assert height(screen) <= ROWS
+    assert all(shows(screen, text) for text in (notice, obstacle, "warning: m1", "--explain"))
+
+
+@pytest.mark.parametrize("options", [{"stream": io.StringIO}, {"explain": True}, {"one_screen": False}])
+def test_pipes_explain_and_other_commands_get_every_finding(options):
+    survey, verdict = crowded("warning", "clock-skew")
+    screen = screen_of(survey, verdict, **options)
+    assert all(finding.text in screen for finding in verdict.findings)
