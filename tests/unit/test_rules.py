@@ -1,21 +1,19 @@
-"""The table of rules: exactly one row for each combination of facts, and what the documents say of it."""
+"""Check the rule table, and the tables and examples that document the verdict."""
 
 import itertools
 import math
 import re
 import typing
-from pathlib import Path
 
 import pytest
 
 from requorum.verdict import model
-from requorum.verdict.codes import RuleCode
+from requorum.verdict.codes import DOUBTS, RuleCode
 from requorum.verdict.rules import ANY, RULES, Facts, facts_of, rule_for
 
 from . import scripts
+from .verdict_examples import EXAMPLES, ROOT, VERDICT_PAGE
 
-DECISIONS = Path(__file__).resolve().parents[2] / "docs" / "decisions.md"
-EXAMPLES = re.findall(r"```evidence\n(.*?)```", DECISIONS.read_text(), re.DOTALL)
 CHOICES = {name: typing.get_args(kind) for name, kind in typing.get_type_hints(Facts).items()}
 
 
@@ -27,8 +25,8 @@ def values_of(rule, fact):
 
 def test_every_combination_of_facts_has_exactly_one_row() -> None:
     """No two rows overlap, and together they cover as many combinations as there are."""
-    for one, other in itertools.combinations(RULES, 2):
-        assert not all(values_of(one, fact) & values_of(other, fact) for fact in CHOICES), (one.code, other.code)
+    for rule, other in itertools.combinations(RULES, 2):
+        assert not all(values_of(rule, fact) & values_of(other, fact) for fact in CHOICES), (rule.code, other.code)
     covered = sum(math.prod(len(values_of(rule, fact)) for fact in CHOICES) for rule in RULES)
     assert covered == math.prod(map(len, CHOICES.values()))
 
@@ -39,8 +37,7 @@ def test_the_facts_of_a_row_select_it(rule) -> None:
         assert rule_for(Facts(**{fact: pick(values_of(rule, fact)) for fact in CHOICES})) is rule
 
 
-def test_every_row_is_for_something() -> None:
-    """A row names only values that its facts have, and no row can be left out."""
+def test_rows_use_valid_facts_and_cover_every_rule_code() -> None:
     for rule in RULES:
         for name, known in CHOICES.items():
             fact = getattr(rule, name)
@@ -61,8 +58,7 @@ def test_the_released_letters_keep_their_outcomes() -> None:
     assert {(rule.letter, rule.outcome) for rule in RULES} == released
 
 
-def test_what_may_lose_nothing_is_never_decided_against_a_doubt() -> None:
-    """A start as is, a replacement and "healthy" are for facts without any contradiction."""
+def test_decided_verdicts_require_uncontradicted_facts() -> None:
     for rule in RULES:
         if rule.outcome != model.UNDECIDED:
             assert rule.clusters == "one"
@@ -74,27 +70,30 @@ def test_what_may_lose_nothing_is_never_decided_against_a_doubt() -> None:
             assert rule.start == "can"
 
 
-def test_the_documents_have_the_same_table() -> None:
-    """Each row's letter, outcome and reason stand in docs/decisions.md."""
-    text = DECISIONS.read_text()
-    for rule in RULES:
-        assert f"| {rule.letter} | `{rule.code}` | {rule.outcome} | {rule.why} |" in text, rule.letter
+def test_design_page_lists_every_rule_with_its_letter_and_outcome() -> None:
+    rows = re.findall(r"(?m)^\| ([A-Z]) \| (.+) \| .+ \| (.+) \|$", VERDICT_PAGE)
+    documented = [(letter, outcome, code.strip("`")) for letter, outcome, codes in rows for code in codes.split(", ")]
+    assert documented == [(rule.letter, rule.outcome, rule.code) for rule in RULES]
+
+
+def test_loss_page_lists_every_condition_that_voids_the_proof() -> None:
+    cells = re.findall(r"(?m)\| (`[^|]+`) \|$", (ROOT / "docs/design/loss.md").read_text())
+    assert {code.strip("`") for cell in cells for code in cell.split(", ")} == set(DOUBTS)
 
 
 @pytest.mark.parametrize("script", EXAMPLES, ids=range(1, len(EXAMPLES) + 1))
-def test_the_examples_of_the_documents_hold(script: str) -> None:
-    """Evidence and verdict side by side, as docs/decisions.md shows them."""
+def test_example_gets_its_expected_verdict(script: str) -> None:
     scripts.play(script)
 
 
 def test_there_are_examples_of_every_letter() -> None:
-    """A rule that nobody can see at work is not understood. M and N are for two computations that differ: test_audit.py."""
+    """M and N need the two loss computations to disagree, so the cross-check's own tests cover them."""
     shown = {scripts.parse(script).rule for script in EXAMPLES}
     assert shown == {rule.letter for rule in RULES} - {"M", "N"}
 
 
 def test_the_facts_of_a_row_rule_out_every_other() -> None:
-    """What --explain prints leaves one letter."""
+    """The facts that --explain prints eliminate all letters but one."""
     for rule in RULES:
         others = [letter for _, letters in facts_of(rule.code) for letter in letters]
-        assert sorted([*others, rule.letter]) == sorted({each.letter for each in RULES})
+        assert sorted([*others, rule.letter]) == sorted({other.letter for other in RULES})

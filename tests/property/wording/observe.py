@@ -1,11 +1,10 @@
-"""Record what requorum decides, without any sentence, on scripted, simulated and stored clusters."""
+"""Record requorum's decisions on scripted, simulated and stored clusters, omitting all message text."""
 
 import dataclasses
 import itertools
 import json
 import os
 import re
-from pathlib import Path
 
 import msgspec
 
@@ -22,9 +21,9 @@ from tests.cli import in_process
 from tests.property.lives.past import drawn
 from tests.property.lives.reported import survey_of
 from tests.unit import scripts
+from tests.unit.verdict_examples import EXAMPLES
 
 SEEDS = 150
-DECISIONS = Path(__file__).parents[3] / "docs" / "decisions.md"
 ONE_STOPPED = """
 m1 db 90 log 1-100 alive 100@100
 m2 db 90 log 1-100 alive 100@100
@@ -34,12 +33,12 @@ m3 db 90 log 1-100
 IDENTIFIERS = re.compile(
     r"(\w+_)?codes?|kind|id|rule|role|level|state|name|member|subject|first|unsurveyed|startable|source_on"
 )
-"""The JSON fields whose strings are compared. Of any other string, only whether it is empty."""
+"""The JSON fields whose strings are compared. Other strings are only checked for being empty."""
 VOLATILE = ("clock", "clock_ahead", "free", "wal_free")
 
 
 def without_prose(value, field=""):
-    """Return a JSON value with each sentence replaced by whether there is one."""
+    """Return a JSON value with each sentence replaced by a boolean that is true if it is not empty."""
     if isinstance(value, dict):
         return {name: without_prose(item, name) for name, item in value.items() if name not in VOLATILE}
     if IDENTIFIERS.fullmatch(field) and not (value and isinstance(value, list | tuple) and isinstance(value[0], dict)):
@@ -106,8 +105,7 @@ def _of_command(cluster, *words):
 
 def everything(clusters, *, reworded):
     """Return the decisions by case, and one sentence as evidence of the wording in use."""
-    examples = re.findall(r"```evidence\n(.*?)```", DECISIONS.read_text(), re.DOTALL)
-    surveys = {f"script {number}": scripts.parse(text).evidence for number, text in enumerate(examples, 1)}
+    surveys = {f"script {number}": scripts.parse(text).evidence for number, text in enumerate(EXAMPLES, 1)}
     surveys["one member is stopped"] = scripts.parse(ONE_STOPPED).evidence
     surveys |= {f"seed {seed}": survey_of(drawn(seed)) for seed in range(SEEDS)}
     plans = []
