@@ -1,1 +1,1 @@
-"""bbolt's files: pages, buckets and trees, each checked before it is followed."""
+"""Read and validate the pages, buckets and B+ trees of a bbolt file."""

@@ -1,7 +1,7 @@
-"""All leaves of a bbolt tree, in order, each one checked; nothing that is damaged stops the walk.
+"""Walk and validate all leaves of a bbolt tree in key order, continuing past damage.
 
-The checks are those of bbolt's ``tx.Check``: each page is reached once, in bounds, of the right kind, its keys in order
-and within its parent's. Pages that cannot be read are named and passed over, so that the damage is listed whole.
+The checks match bbolt's ``tx.Check``. Each page must be referenced once, be in bounds, have the right type, and have
+sorted keys within its parent's range. Unreadable pages are recorded and skipped, so they do not hide later damage.
 """
 
 import operator
@@ -13,13 +13,13 @@ from requorum.etcdfiles.bolt.leaves import Items, Leaves, Spans, sound_siblings
 from requorum.etcdfiles.faults import Damage
 
 MAX_DAMAGE = 200
-"""At most so many damaged places are named one by one in a file."""
+"""The maximum number of damaged locations to report for one file."""
 SUBTREES_A_PART = 16
-"""A tree is cut into parts of at least so many subtrees, where it has them: they differ in size, their sums less."""
+"""The target minimum number of subtrees in each part of a split tree. Using many evens out the sizes of the parts."""
 
 
 class Subtree(NamedTuple):
-    """Where a subtree begins, and which keys may be in it: from ``low`` on, below ``high`` (``None``: no bound)."""
+    """The root page of a subtree and its allowed key range, [``low``, ``high``). None means unbounded."""
 
     pgid: int
     low: Optional[bytes]
@@ -28,7 +28,7 @@ class Subtree(NamedTuple):
 
 
 def in_order(keys: List[bytes]) -> bool:
-    """Whether each key is greater than the one before."""
+    """Return whether the keys are in strictly ascending order."""
     return all(map(operator.lt, keys, keys[1:]))
 
 
@@ -37,7 +37,7 @@ def _subtrees(pgids: Sequence[int], bounds: Sequence[Optional[bytes]], depth: in
 
 
 class Tree:
-    """The pages that one transaction's tree reaches, and what is wrong with them."""
+    """A walker over one transaction's page tree that tracks the pages visited and the damage found."""
 
     def __init__(self, bolt: Bolt) -> None:
         self.bolt = bolt
@@ -45,16 +45,16 @@ class Tree:
         self.seen = bytearray(min(bolt.meta.hwm, bolt.file_size // bolt.meta.page_size + 1))
 
     def note(self, pgid: int, kind: str, why: str) -> None:
-        """A page is damaged."""
+        """Record damage to page ``pgid``."""
         self.note_at(pgid * self.bolt.meta.page_size, kind, why)
 
     def note_at(self, offset: int, kind: str, why: str) -> None:
-        """Something is damaged at a byte of the file."""
+        """Record damage at a byte offset in the file."""
         if len(self.damage) < MAX_DAMAGE:
             self.damage.append(Damage(self.bolt.path, offset, kind, why))
 
     def leaves(self, bucket: Bucket) -> Iterator[Leaves]:
-        """The bucket's leaves in order, each checked; damaged subtrees are noted and passed over."""
+        """Yield a bucket's validated leaves in key order. Damaged subtrees are recorded and skipped."""
         if bucket.inline is not None:
             leaf = self.leaf(bucket.inline, None, None)
             if leaf is not None:
@@ -63,75 +63,77 @@ class Tree:
         yield from self.below([Subtree(bucket.root, None, None, 0)])
 
     def below(self, subtrees: Sequence[Subtree]) -> Iterator[Leaves]:
-        """The same of some subtrees that lie one behind the other."""
+        """Yield the validated leaves of consecutive subtrees in key order. Damaged subtrees are recorded and skipped."""
         todo = list(reversed(subtrees))
         while todo:
-            bucket = todo.pop()
+            subtree = todo.pop()
             try:
-                page = self.page(bucket.pgid)
+                page = self.page(subtree.pgid)
                 if page.flags == bbolt.LEAF:
-                    leaf = self.leaf(page, bucket.low, bucket.high)
+                    leaf = self.leaf(page, subtree.low, subtree.high)
                     if leaf is not None:
                         yield leaf
                     continue
-                pgids, bounds = self._branch(page, bucket)
+                pgids, bounds = self._branch(page, subtree)
             except BadPage as err:
                 self.note(err.pgid, err.kind, err.why)
                 continue
             done = 0
             if not self.damage:  # on a failing disk, each further attempt at a bad sector can take many seconds
                 done = yield from sound_siblings(self.bolt, self.seen, pgids, bounds)
-            todo += reversed(_subtrees(pgids[done:], bounds[done:], bucket.depth + 1))
+            todo += reversed(_subtrees(pgids[done:], bounds[done:], subtree.depth + 1))
 
     def children(self, page: Page, at: Subtree) -> List[Subtree]:
-        """What a branch leads to; raises BadPage."""
+        """Return the child subtrees of a branch page. Raises BadPage."""
         return _subtrees(*self._branch(page, at), at.depth + 1)
 
-    def _branch(self, page: Page, at: Subtree) -> Tuple[List[int], List[Optional[bytes]]]:
-        """Return the page ids of a branch's children, and the keys before, between and after them. Raises BadPage."""
-        if at.depth == bbolt.MAX_DEPTH:
-            raise BadPage(at.pgid, f"the tree is deeper than {bbolt.MAX_DEPTH}")
-        firsts, pgids = bbolt.branch_columns(page)
-        if not in_order(firsts) or (at.high is not None and firsts[-1] >= at.high):
-            self.note(at.pgid, "page", "its keys are out of order")
-        low = None if at.low is None else firsts[0]  # what sorts before the first key goes there, too
-        return pgids, [low, *firsts[1:], at.high]
+    def _branch(self, page: Page, subtree: Subtree) -> Tuple[List[int], List[Optional[bytes]]]:
+        """Return the page ids of a branch's children, and the keys that bound their ranges. Raises BadPage."""
+        if subtree.depth == bbolt.MAX_DEPTH:
+            raise BadPage(subtree.pgid, f"the page tree is more than {bbolt.MAX_DEPTH} levels deep")
+        first_keys, pgids = bbolt.branch_columns(page)
+        if not in_order(first_keys) or (subtree.high is not None and first_keys[-1] >= subtree.high):
+            self.note(subtree.pgid, "page", "the page's keys are out of order")
+        low = None if subtree.low is None else first_keys[0]  # the leftmost child also holds any smaller keys
+        return pgids, [low, *first_keys[1:], subtree.high]
 
     def cut(self, bucket: Bucket, parts: int) -> List[List[Subtree]]:
-        """The bucket's subtrees in order, in so many parts that are about as large as each other. The branches above them are
-        reached with this, the parts themselves are not. Raises BadPage where there is anything wrong, or too little."""
+        """Split a bucket into ``parts`` lists of subtrees, in key order and of roughly equal size.
+
+        Only the branches above the subtrees are marked as visited. Raises BadPage if the tree is damaged or too small.
+        """
         level = [Subtree(bucket.root, None, None, 0)]
         while bucket.inline is None and len(level) < parts * SUBTREES_A_PART:
             if self.bolt.page(level[0].pgid).flags == bbolt.LEAF:
                 break
             pages = [(self.page(subtree.pgid), subtree) for subtree in level]
             if any(page.flags == bbolt.LEAF for page, _ in pages):
-                raise BadPage(bucket.root, "not all leaves are at one depth")
+                raise BadPage(bucket.root, "the leaf pages are not all at the same depth")
             level = [child for page, subtree in pages for child in self.children(page, subtree)]
         if len(level) < parts or self.damage:
-            raise BadPage(bucket.root, "cannot be cut")
+            raise BadPage(bucket.root, "the page tree is damaged or too small to split")
         ends = [len(level) * part // parts for part in range(parts + 1)]
         return [level[begin:end] for begin, end in zip(ends, ends[1:])]
 
-    def join(self, seen: bytes) -> bool:
-        """Take over what was reached by another reading of the same file; ``False`` if anything was reached by both."""
-        both = int.from_bytes(self.seen, "big") | int.from_bytes(seen, "big")
-        joined = both.to_bytes(len(self.seen), "big")
-        apart = self.seen.count(1) + seen.count(1) == joined.count(1)
+    def join(self, visited: bytes) -> bool:
+        """Merge in the pages visited by another walk of the same file. Return False if both walks visited the same page."""
+        union = int.from_bytes(self.seen, "big") | int.from_bytes(visited, "big")
+        joined = union.to_bytes(len(self.seen), "big")
+        disjoint = self.seen.count(1) + visited.count(1) == joined.count(1)
         self.seen[:] = joined
-        return apart
+        return disjoint
 
     def page(self, pgid: int) -> Page:
-        """A page that no other leads to."""
+        """Read a page and mark it as visited. Raises BadPage if it was already visited."""
         page = self.bolt.page(pgid)
         end = pgid + page.overflow + 1
         if self.seen.find(1, pgid, end) >= 0:
-            raise BadPage(pgid, "is reached twice")
+            raise BadPage(pgid, "the page is referenced more than once")
         self.seen[pgid:end] = b"\1" * (end - pgid)
         return page
 
     def leaf(self, page: Page, low: Optional[bytes], high: Optional[bytes]) -> Optional[Leaves]:
-        """A leaf's items, once they lie within it, in order, and within the keys of its parent; else ``None``."""
+        """Return a leaf's items if they fit in the page and are sorted within [low, high). Otherwise record the damage."""
         raw, offset = page.data, bbolt.HEADER_SIZE
         limit, last = len(raw), b""
         items: Items = []
@@ -143,11 +145,11 @@ class Tree:
             middle = start + ksize
             end = middle + vsize
             if end > limit:
-                self.note(page.pgid, "page", "an item runs past the page")
+                self.note(page.pgid, "page", "a key or value extends past the end of the page")
                 return None
             key = raw[start:middle]
             if key <= last and items:
-                self.note(page.pgid, "page", "its keys are out of order")
+                self.note(page.pgid, "page", "the page's keys are out of order")
                 return None
             if flags & 1:
                 buckets.append(len(items))
@@ -157,6 +159,6 @@ class Tree:
             last = key
             offset += bbolt.ELEMENT_SIZE
         if items and ((low is not None and items[0][0] < low) or (high is not None and last >= high)):
-            self.note(page.pgid, "page", "its keys lie outside its parent's")
+            self.note(page.pgid, "page", "the page has keys outside the range that its parent assigns to it")
             return None
         return Leaves(raw, items, spans, buckets)
