@@ -1,1 +1,1 @@
-"""What etcd keeps in its db: records, members, indexes."""
+"""Read the contents of etcd's db: MVCC records, membership and metadata."""

@@ -1,7 +1,7 @@
-"""What etcd keeps in its db file, and the few pages that tell what a survey asks.
+"""Read a db's revision, consistent index, membership and other metadata from a few pages.
 
-Buckets and keys: server/mvcc/buckets/bucket.go (3.5), server/storage/schema/bucket.go (3.6). A revision key is 17 bytes
-(main revision, ``_``, sub revision), 18 with a trailing ``t`` for a tombstone.
+Buckets and keys are defined in server/mvcc/buckets/bucket.go (3.5) and server/storage/schema/bucket.go (3.6). A
+revision key has 17 bytes: the main revision, ``_`` and the sub revision. A tombstone's key has a trailing ``t``.
 """
 
 import struct
@@ -23,7 +23,7 @@ MAX_LIVE_READS = 5
 
 @dataclass(frozen=True)
 class MemberRecord:
-    """A member as the db's members bucket has it. ``learner`` members do not vote."""
+    """A member as recorded in the db's ``members`` bucket. Learners do not vote."""
 
     id: int
     name: str
@@ -34,7 +34,7 @@ class MemberRecord:
 
 @dataclass(frozen=True)
 class Alarm:
-    """A raised alarm: ``kind`` is NOSPACE, CORRUPT or the number of one that is not known."""
+    """An active alarm. ``kind`` is NOSPACE, CORRUPT, or the numeric value of an unknown alarm type."""
 
     member_id: int
     kind: str
@@ -42,13 +42,13 @@ class Alarm:
 
 @dataclass(frozen=True)
 class DbFacts:
-    """What a few positioned reads of a db file tell. Sizes are in bytes.
+    """The metadata of a db that is available without reading the whole file. Sizes are in bytes.
 
-    ``revision`` is the store's current revision as etcd computes it on start (the highest of the last record and the
-    two compaction marks, kvstore.go; 1 where nothing was written yet), ``last_revision`` the last record's alone, as
-    ``snapshot status`` prints it. ``bumped``: by so much a restore has raised it (``--bump-revision``), and nothing was written
-    since.
-    ``consistent_index`` and ``term`` are 0 where the db has none (a fresh db; before 3.5 for the term).
+    - ``revision``: the current revision, as etcd computes it at startup (kvstore.go). It is the highest of 1,
+      ``last_revision``, and the scheduled and finished compact revisions.
+    - ``last_revision``: the revision of the last record, which ``snapshot status`` prints.
+    - ``bumped``: the amount that ``--bump-revision`` added, if nothing has been written since.
+    - ``consistent_index``, ``term``: 0 if not stored. A new db has neither, and etcd before 3.5 stores no term.
     """
 
     path: str
@@ -87,46 +87,46 @@ BUCKETS = frozenset(
         b"meta",
     )
 )
-"""etcd's own."""
+"""The names of the buckets that etcd creates."""
 
 
 def parse_revision(key: Buffer) -> Tuple[int, int, bool]:
-    """(main, sub, is tombstone) of a revision key; raises WireError for anything else."""
+    """Parse a revision key into (main revision, sub revision, is tombstone). Raises WireError if it is invalid."""
     size = len(key)
     if size not in (17, 18) or (size == 18 and key[17] != 0x74):
-        raise WireError("not a revision key")
-    main, mark, sub = _REVISION.unpack_from(key)
-    if mark != b"_" or main < 0 or sub < 0:
-        raise WireError("not a revision key")
+        raise WireError("invalid revision key")
+    main, separator, sub = _REVISION.unpack_from(key)
+    if separator != b"_" or main < 0 or sub < 0:
+        raise WireError("invalid revision key")
     return main, sub, size == 18
 
 
 def has_trailer(file_size: int) -> bool:
-    """Whether the file ends in the sha256 that ``etcdctl snapshot save`` appends (v3_snapshot.go, hasChecksum)."""
+    """Return whether a file of this size ends in the SHA-256 added by ``snapshot save`` (v3_snapshot.go, hasChecksum)."""
     return file_size % 512 == TRAILER
 
 
 def read_facts(path: str) -> DbFacts:
-    """Facts from a few pages: 5 to 20 of them, whatever the size of the file.
+    """Read a db's metadata. This reads 5 to 20 pages, regardless of the file size.
 
-    Safe on the file of a running etcd: no lock is taken, and the reading is done again when two transactions were
-    committed meanwhile (a freed page is reused by the next but one at the earliest); or one, where anything seems damaged.
+    It takes no lock and is safe while etcd runs. The read is retried if two transactions committed during it, because
+    the second can reuse pages that the first freed. If anything looks damaged, one commit is enough for a retry.
     """
     with Bolt(path) as bolt:
         for _ in range(MAX_LIVE_READS):
-            before = bolt.meta.txid
+            start_txid = bolt.meta.txid
             try:
                 facts: Optional[DbFacts] = _facts(bolt)
             except EtcdFileError:
                 facts = None
             bolt.reload()
-            if bolt.meta.txid < before + (2 if facts is not None and not facts.damage else 1):
+            if bolt.meta.txid < start_txid + (2 if facts is not None and not facts.damage else 1):
                 if facts is None:
                     break
                 return facts
         if facts is None:
             return _facts(bolt)
-        raise EtcdFileError(path, "a running etcd changes it faster than it can be read", "changed")
+        raise EtcdFileError(path, "a running etcd is changing the db faster than it can be read", "changed")
 
 
 def _facts(bolt: Bolt) -> DbFacts:
@@ -134,7 +134,12 @@ def _facts(bolt: Bolt) -> DbFacts:
     damage = [Damage(bolt.path, 0, "meta page", fault) for fault in bolt.meta_faults]
     if meta.size > bolt.file_size:
         damage.append(
-            Damage(bolt.path, bolt.file_size, "truncated", f"{bolt.file_size} of {meta.size} bytes are there")
+            Damage(
+                bolt.path,
+                bolt.file_size,
+                "truncated",
+                f"the file is truncated to {bolt.file_size} of {meta.size} bytes",
+            )
         )
     values = _Values()
     for page, kind, fault in _values(bolt, values):
@@ -180,8 +185,8 @@ class _Values:
     auth_enabled: bool = False
 
 
-def _values(bolt: Bolt, out: _Values) -> List[Tuple[int, str, str]]:
-    """Fill in what each bucket says; returns the (page, kind, reason) of what cannot be read. One does not hide the others."""
+def _values(bolt: Bolt, values: _Values) -> List[Tuple[int, str, str]]:
+    """Fill in ``values`` from each readable bucket. Return (page id, damage kind, message) for each failure."""
     faults: List[Tuple[int, str, str]] = []
     names = []
     try:
@@ -190,7 +195,7 @@ def _values(bolt: Bolt, out: _Values) -> List[Tuple[int, str, str]]:
                 continue
             names.append(bytes(item.key))
             try:
-                _bucket_values(bolt, bytes(item.key), bbolt.bucket_of(item, bolt.meta.root), out)
+                _bucket_values(bolt, bytes(item.key), bbolt.bucket_of(item, bolt.meta.root), values)
             except BadPage as err:
                 faults.append((err.pgid, err.kind, str(err)))
             except WireError as err:
@@ -198,56 +203,58 @@ def _values(bolt: Bolt, out: _Values) -> List[Tuple[int, str, str]]:
     except BadPage as err:
         faults.append((err.pgid, err.kind, str(err)))
     if names and not faults and not BUCKETS.intersection(names):
-        known = ", ".join(name.decode("ascii", "replace") for name in names[:3])
-        raise EtcdFileError(bolt.path, f"a bbolt file, but none of etcd's: its buckets are called {known}")
+        examples = ", ".join(name.decode("ascii", "replace") for name in names[:3])
+        raise EtcdFileError(
+            bolt.path, f"the file is a bbolt database, but not an etcd db (its buckets include {examples})"
+        )
     return faults
 
 
-def _bucket_values(bolt: Bolt, name: bytes, bucket: bbolt.Bucket, out: _Values) -> None:
+def _bucket_values(bolt: Bolt, name: bytes, bucket: bbolt.Bucket, values: _Values) -> None:
     if name == b"key":
         last = bolt.last(bucket)
-        out.last_revision = parse_revision(last.key)[0] if last else 0
-        if last and not last.value:  # the mark that --bump-revision leaves
-            before = next((item for item in bolt.backwards(bucket) if item.value), None)
-            out.bumped = out.last_revision - (parse_revision(before.key)[0] if before else 0)
+        values.last_revision = parse_revision(last.key)[0] if last else 0
+        if last and not last.value:  # the empty marker record from --bump-revision
+            previous = next((item for item in bolt.backwards(bucket) if item.value), None)
+            values.bumped = values.last_revision - (parse_revision(previous.key)[0] if previous else 0)
     elif name == b"meta":
         for entry in bolt.items(bucket):
-            _meta_value(out, bytes(entry.key), bytes(entry.value))
+            _meta_value(values, bytes(entry.key), bytes(entry.value))
     elif name == b"members":
-        out.members = tuple(_member(bytes(entry.value)) for entry in bolt.items(bucket))
+        values.members = tuple(_member(bytes(entry.value)) for entry in bolt.items(bucket))
     elif name == b"members_removed":
-        out.removed = tuple(_hex_id(bytes(entry.key)) for entry in bolt.items(bucket))
+        values.removed = tuple(_hex_id(bytes(entry.key)) for entry in bolt.items(bucket))
     elif name == b"cluster":
         version = bolt.get(bucket, b"clusterVersion")
-        out.cluster_version = bytes(version.value).decode("ascii", "replace") if version else ""
+        values.cluster_version = bytes(version.value).decode("ascii", "replace") if version else ""
     elif name == b"alarm":
-        out.alarms = tuple(_alarm(bytes(entry.key)) for entry in bolt.items(bucket))
+        values.alarms = tuple(_alarm(bytes(entry.key)) for entry in bolt.items(bucket))
     elif name == b"auth":
         enabled = bolt.get(bucket, b"authEnabled")
-        out.auth_enabled = enabled is not None and bytes(enabled.value) == b"\x01"
+        values.auth_enabled = enabled is not None and bytes(enabled.value) == b"\x01"
 
 
-def _meta_value(out: _Values, key: bytes, value: bytes) -> None:
+def _meta_value(values: _Values, key: bytes, value: bytes) -> None:
     if key == b"consistent_index" and len(value) == 8:
-        out.consistent_index = int.from_bytes(value, "big")
+        values.consistent_index = int.from_bytes(value, "big")
     elif key == b"term" and len(value) == 8:
-        out.term = int.from_bytes(value, "big")
+        values.term = int.from_bytes(value, "big")
     elif key == b"scheduledCompactRev":
-        out.scheduled = parse_revision(value)[0]
+        values.scheduled = parse_revision(value)[0]
     elif key == b"finishedCompactRev":
-        out.finished = parse_revision(value)[0]
+        values.finished = parse_revision(value)[0]
     elif key == b"storageVersion":
-        out.storage_version = value.decode("ascii", "replace")
+        values.storage_version = value.decode("ascii", "replace")
     elif key == b"confState":
         state = messages.decode_json(value)
         if isinstance(state, dict):
             voters, learners = _ids(state.get("voters")), _ids(state.get("learners"))
             if voters is not None and learners is not None:
-                out.conf_state = ConfState(voters, learners)
+                values.conf_state = ConfState(voters, learners)
 
 
 def _ids(value: object) -> Optional[Tuple[int, ...]]:
-    """A JSON list of member ids (none at all counts as empty); ``None`` for anything else."""
+    """Convert a JSON list of member ids to a tuple, treating null as empty. Return None if the value is invalid."""
     if value is None:
         return ()
     if not isinstance(value, list) or not all(type(number) is int and number >= 0 for number in value):
@@ -269,7 +276,7 @@ def _strings(value: object) -> Tuple[str, ...]:
 def _member(value: bytes) -> MemberRecord:
     data = messages.decode_json(value)
     if not isinstance(data, dict) or not isinstance(data.get("id"), int):
-        raise WireError("a member record without an id")
+        raise WireError("a member record has no id")
     return MemberRecord(
         id=data["id"],
         name=str(data.get("name", "")),
@@ -290,18 +297,18 @@ def _alarm(key: bytes) -> Alarm:
 
 
 def records_at(bolt: Bolt, revision: int) -> List[Tuple[bool, messages.KeyValue]]:
-    """The (is tombstone, record) pairs of the last main revision when that is ``revision``, in order of sub revision.
+    """Return (is tombstone, record) for each change in ``revision``, ordered by sub revision.
 
-    Reads from the end of the key bucket only.
+    This reads backward from the end of the ``key`` bucket, so it is intended for the latest revision.
     """
     bucket = bolt.bucket(b"key")
-    out: List[Tuple[bool, messages.KeyValue]] = []
+    records: List[Tuple[bool, messages.KeyValue]] = []
     if bucket is None:
-        return out
+        return records
     for item in bolt.backwards(bucket):
         main, _, tombstone = parse_revision(item.key)
         if main < revision:
             break
         if main == revision:
-            out.append((tombstone, messages.decode_key_value(item.value)))
-    return out[::-1]
+            records.append((tombstone, messages.decode_key_value(item.value)))
+    return records[::-1]

@@ -1,7 +1,7 @@
-"""The db of an etcd that nobody has written to, as bytes: ``etcdutl snapshot restore`` makes a member's log from it.
+"""Build an empty etcd db, from which ``etcdutl snapshot restore`` can generate a member's WAL.
 
-What a restore writes into the log and the ``.snap`` file depends on the members that it is told, not on the data (a
-contract test compares them), so the data need not go through every host's restore.
+The WAL and .snap file that a restore writes depend on the member list but not on the data, as a contract test confirms.
+The hosts therefore do not each have to restore the full db.
 """
 
 import struct
@@ -11,7 +11,7 @@ from requorum.etcdfiles.bolt import bbolt
 
 PAGE_SIZE = 4096
 BUCKETS = (b"cluster", b"key", b"members", b"members_removed", b"meta")
-"""What a restore of 3.5 and 3.6 expects to be there, or writes to."""
+"""The buckets that a restore with etcdutl 3.5 or 3.6 requires or writes to."""
 
 _HEADER = struct.Struct("<QHHI")
 _META = struct.Struct("<IIIIQQQQQ")
@@ -21,7 +21,7 @@ _FREELIST_AT, _ROOT_AT, _PAGES = 2, 3, 4
 
 
 def content() -> bytes:
-    """Two meta pages, an empty free list, and a root with empty buckets (bbolt's db.go, init)."""
+    """Return an empty db: two meta pages, an empty freelist, and a root page of empty buckets (bbolt db.go, init)."""
     freelist = _HEADER.pack(_FREELIST_AT, bbolt.FREELIST, 0, 0)
     return b"".join(page.ljust(PAGE_SIZE, b"\0") for page in (_meta(0), _meta(1), freelist, _root()))
 
@@ -32,7 +32,7 @@ def _meta(slot: int) -> bytes:
 
 
 def _root() -> bytes:
-    """A leaf of inline buckets: a header without a root page, and behind it the page that is the bucket."""
+    """Build the root leaf page. Each bucket is inline: a header with root page id 0, followed by an empty leaf."""
     inline = struct.pack("<QQ", 0, 0) + _HEADER.pack(0, bbolt.LEAF, 0, 0)
     elements, items = b"", b""
     for number, name in enumerate(BUCKETS):

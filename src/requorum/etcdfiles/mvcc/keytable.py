@@ -1,6 +1,6 @@
-"""A number for each of millions of keys: 12 or 16 bytes each, where a dict takes 150.
+"""A compact integer map for millions of keys. It uses 12 or 16 bytes per key, compared with 150 for a dict.
 
-What is new comes in dicts, chunk by chunk. Only a small part of the table is a dict at a time, while it is changed.
+Updates arrive in batches. Only the shard that is being updated is expanded into a dict.
 """
 
 from array import array
@@ -12,48 +12,50 @@ Part = Tuple["array[int]", "array[int]"]
 
 
 class KeyTable:
-    """Numbers by the ids of keys. ``typecode`` is that of the numbers' :class:`array.array`."""
+    """A map from 64-bit key ids to integers. ``typecode`` is the :class:`array.array` type of the values."""
 
     def __init__(self, typecode: str, numbers: Dict[int, int]) -> None:
         self.typecode = typecode
         self.parts: List[Part] = [(array("Q"), array(typecode)) for _ in range(PARTS)]
-        for key, number in numbers.items():
+        for key, value in numbers.items():
             keys, values = self.parts[key % PARTS]
             keys.append(key)
-            values.append(number)
+            values.append(value)
 
     def __len__(self) -> int:
         return sum(len(keys) for keys, _ in self.parts)
 
     def among(self, wanted: Collection[int]) -> Set[int]:
-        """Those of some keys that are in it."""
-        found: Set[int] = set()
-        for number in {key % PARTS for key in wanted}:
-            found |= set(wanted).intersection(self.parts[number][0])
-        return found
+        """Return the key ids in ``wanted`` that are in the table."""
+        present: Set[int] = set()
+        for index in {key % PARTS for key in wanted}:
+            present |= set(wanted).intersection(self.parts[index][0])
+        return present
 
     def add_new(self, other: "KeyTable") -> None:
-        """Take from another table what is not in this one."""
+        """Add the keys of ``other`` that are not yet in this table."""
         if not len(self):
             self._copy(other)
             return
-        for number, known in enumerate(self._dicts()):
-            for key, value in zip(*other.parts[number]):
-                known.setdefault(key, value)
-            self._set(number, known)
+        for index, shard in enumerate(self._dicts()):
+            for key, value in zip(*other.parts[index]):
+                shard.setdefault(key, value)
+            self._set(index, shard)
 
-    def replace(self, touched: "KeyTable", now: "KeyTable") -> Iterator[Tuple[int, int]]:
-        """Let the keys ``touched`` be as they are ``now``, or gone; yields of each that was there its number in ``touched``, and
-        the one that it had."""
+    def replace(self, touched: "KeyTable", current: "KeyTable") -> Iterator[Tuple[int, int]]:
+        """Remove the keys in ``touched``, and then insert those in ``current``.
+
+        Yields (value in ``touched``, old value in this table) for each key that was removed.
+        """
         if not len(self):
-            self._copy(now)
+            self._copy(current)
             return
-        for number, known in enumerate(self._dicts()):
-            for key, value in zip(*touched.parts[number]):
-                if key in known:
-                    yield value, known.pop(key)
-            known.update(zip(*now.parts[number]))
-            self._set(number, known)
+        for index, shard in enumerate(self._dicts()):
+            for key, value in zip(*touched.parts[index]):
+                if key in shard:
+                    yield value, shard.pop(key)
+            shard.update(zip(*current.parts[index]))
+            self._set(index, shard)
 
     def _copy(self, other: "KeyTable") -> None:
         self.parts = [(keys[:], values[:]) for keys, values in other.parts]
@@ -61,5 +63,5 @@ class KeyTable:
     def _dicts(self) -> Iterator[Dict[int, int]]:
         return (dict(zip(*part)) for part in self.parts)
 
-    def _set(self, number: int, known: Dict[int, int]) -> None:
-        self.parts[number] = array("Q", known.keys()), array(self.typecode, known.values())
+    def _set(self, index: int, shard: Dict[int, int]) -> None:
+        self.parts[index] = array("Q", shard.keys()), array(self.typecode, shard.values())

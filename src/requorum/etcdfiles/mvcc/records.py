@@ -1,8 +1,8 @@
-"""What the records of a db's key bucket come to: which keys live, what is missing, and sums to compare members by.
+"""Scan a db's ``key`` bucket for live keys, missing revisions, and the checksum sums used to compare members.
 
-Records are read in the order of their revisions. They can be read in runs, by several processes: what a run does to keys
-that were there before it is settled when it is joined to what comes before (:meth:`Records.join`). Within a run the same goes
-for each chunk of keys (:meth:`Records.settle`), so that memory holds few of them as Python's own objects.
+Records are read in revision order. Several processes can each scan one range, and :meth:`Records.join` then applies
+each range's effect on earlier keys. Within a range, :meth:`Records.flush` does the same for each batch of keys, so that
+few keys are in memory as Python objects.
 """
 
 from array import array
@@ -18,22 +18,22 @@ from requorum.etcdfiles.mvcc.keytable import KeyTable
 from requorum.etcdfiles.protowire import WireError
 
 STATES_KEPT = 100_000
-"""Of so many of the last revisions the state is known afterwards: members that were killed together are less apart."""
+"""The number of recent revisions whose digests are kept. Members that were killed together differ by fewer revisions."""
 CHUNK = 200_000
-"""So many keys are settled at once, or an eighth of all where that is more."""
+"""The minimum number of keys per flush. In a large db, the batch grows to an eighth of the live keys."""
 _SPREAD = 0x9E3779B97F4A7C15
-"""Odd, so that multiplying by it loses nothing: sums of digests then differ in every bit."""
+"""A multiplier that spreads a checksum over all 64 bits. It is odd, so the multiplication loses no information."""
 _MASK = 0xFFFFFFFFFFFFFFFF
 
 
 def key_id(key: bytes) -> int:
-    """64 bits that stand for a key, in this process and its forks: Python's own hash, whose seed no client knows."""
+    """Return a 64-bit id for a key, valid only in this process and its forks. Clients cannot know the hash seed."""
     return hash(key) & _MASK
 
 
 @dataclass(frozen=True)
 class KeysWanted:
-    """Which live keys a caller wants to know: single keys, [start, end) ranges, and all keys of some leases."""
+    """A filter that selects keys by name, by [start, end) range, or by lease."""
 
     keys: Set[bytes] = field(default_factory=set)
     ranges: Tuple[Tuple[bytes, bytes], ...] = ()
@@ -43,17 +43,17 @@ class KeysWanted:
         return bool(self.keys or self.ranges or self.leases)
 
     def wants(self, key: bytes, lease: int) -> bool:
-        """Whether this key's live state is wanted. An end of ``\\0`` means "no end", as in etcd's ranges."""
+        """Return whether the filter selects a key. As in etcd, a range that ends at ``\\0`` has no upper bound."""
         if key in self.keys or lease in self.leases:
             return True
         return bool(self.ranges) and any(start <= key and (end == b"\0" or key < end) for start, end in self.ranges)
 
     def covers(self, other: "KeysWanted") -> bool:
-        """Whether all that another caller wants to know is wanted here."""
+        """Return whether this filter includes every key, range and lease of ``other``."""
         return other.keys <= self.keys and set(other.ranges) <= set(self.ranges) and other.leases <= self.leases
 
     def union(self, other: "KeysWanted") -> "KeysWanted":
-        """What either wants to know."""
+        """Return a filter that selects the keys of both filters."""
         return KeysWanted(
             self.keys | other.keys, tuple(sorted({*self.ranges, *other.ranges})), self.leases | other.leases
         )
@@ -61,10 +61,11 @@ class KeysWanted:
 
 @dataclass(frozen=True)
 class States:
-    """What the records up to each of the last revisions come to, as sums of digests that members can be compared by.
+    """The digests of a db at each of its recent revisions, used to compare members.
 
-    ``live``: of what is live then; a compaction does not change it. ``alls``: of all records; differences of it tell what
-    was written in between, on every member that was not compacted there.
+    - ``live``: the sum over the records that are live at each revision. Compaction does not change it.
+    - ``totals``: the sum over all records up to each revision. The difference between two sums identifies the writes
+      between the revisions, on any member that has not compacted them.
     """
 
     mains: "array[int]"
@@ -72,20 +73,21 @@ class States:
     alls: "array[int]"
 
     def at(self, revision: int) -> Optional[Tuple[int, int]]:
-        """(live, all) after a revision, ``None`` where it is not known any more."""
-        found = bisect_right(self.mains, revision) - 1
-        return (self.live[found], self.alls[found]) if found >= 0 else None
+        """Return the (live, total) sums at ``revision``, or None if they are no longer kept."""
+        position = bisect_right(self.mains, revision) - 1
+        return (self.live[position], self.alls[position]) if position >= 0 else None
 
 
 class Records:
-    """A run of records, read one leaf after another; ``compact`` is the compact revision.
+    """The state of a scan over consecutive records of the ``key`` bucket.
 
-    ``last_main`` is the last main revision, ``living`` has the checksum of each record that lives, by the
-    :func:`key_id` of its key, as far as it is settled; ``live`` are the records that are wanted, ``gaps`` the inclusive ranges
-    of main revisions of which no record is left.
-
-    With ``rest`` it is a run that others come before. Such a run notes at which state it first comes to each key
-    (``touched``): the sums from there on lack what the key had been before.
+    - ``compact``: the db's compact revision.
+    - ``last_main``: the last main revision read.
+    - ``live_checksums``: the checksum of each live record by :func:`key_id`, as of the last flush.
+    - ``live``: the live records that ``wanted`` selects.
+    - ``gaps``: the inclusive ranges of main revisions that have no record.
+    - ``touched``: set only for a ``continuation``, which starts in the middle of the bucket. It maps each key to the
+      position of the first digest that the key affects. From there on, the sums do not account for its earlier value.
     """
 
     def __init__(self, wanted: KeysWanted, compact: int, *, rest: bool = False) -> None:
@@ -97,155 +99,161 @@ class Records:
         self.last_main = 0
         self.touched = KeyTable("Q", {}) if rest else None
         self.opening: Optional[Tuple[int, int, bool]] = None
-        """Of a rest: the revision that it begins with, the number of its first change there, and whether that is a mark."""
+        """The first record of a scan that starts mid-bucket: (main revision, sub revision, is a revision bump marker)."""
         self._new: Dict[int, int] = {}
         self._first: Dict[int, int] = {}
-        """Of the chunk that is not settled yet: what lives of it, and at which state it first comes to each key."""
+        """For each key in the unflushed batch, the position of the first digest that the key affects."""
         self._sum = self._all = 0
         self._mains, self._sums, self._alls = array("q"), array("Q"), array("Q")
         self._change = 0
-        """The number that the next change of the same revision has: each revision's begin with 0 (etcd, kvstore_txn.go)."""
+        """The next expected sub revision. Sub revisions start at 0 in each main revision (etcd, kvstore_txn.go)."""
         self._forgotten = 0
-        """How many states were known once that stood before those in the three arrays."""
+        """The number of old digests that were dropped from the front of the arrays."""
 
     def read(self, leaves: Leaves, note: Callable[[int, str, str], None]) -> None:
-        """Continue with some leaves; ``note(page, kind, why)`` is told of each record that is damaged."""
+        """Scan the next leaves, and call ``report(pgid, kind, detail)`` for each damaged record."""
         raw = leaves.data
         data = memoryview(raw)
         if len(self._first) >= CHUNK and 8 * len(self._first) >= len(self.living):
             self.settle()
         live, first_at, wanted = self._new, self._first, self.wanted or None
-        change = self._change
-        for name, start, end in leaves.items:
+        next_sub = self._change
+        for revision_key, start, end in leaves.items:
             try:
-                main, sub, tombstone = dbfile.parse_revision(name)
+                main, sub, tombstone = dbfile.parse_revision(revision_key)
                 scanned = scan_key_value(raw, start, end) if start < end else None
                 if scanned is None:
                     kv = decode_key_value(raw[start:end])
                     key, mod, lease = kv.key, kv.mod_revision, kv.lease
                 else:
-                    first, last, mod, lease = scanned
-                    key = raw[first:last]
+                    key_start, key_end, mod, lease = scanned
+                    key = raw[key_start:key_end]
             except WireError as err:
-                note(leaves.pgid_at(start), "record", f"{name.hex()}: {err}")
+                note(leaves.pgid_at(start), "record", f"{revision_key.hex()}: {err}")
                 continue
             if main > self.last_main:
-                change = sub if self.touched is not None and self.opening is None else 0
+                next_sub = sub if self.touched is not None and self.opening is None else 0
                 self._next(main, sub, mark=start == end)
-            if sub != change and main > self.compact and start < end:
+            if sub != next_sub and main > self.compact and start < end:
                 note(
                     leaves.pgid_at(start),
                     "record",
-                    f"revision {main} holds a change {sub} where change {change} should be",
+                    f"revision {main} has sub revision {sub} where {next_sub} was expected",
                 )
-            change = sub + 1
+            next_sub = sub + 1
             if start == end:
                 if not tombstone:
-                    live[key_id(b"")] = 0  # the mark that --bump-revision leaves; 3.6 counts it as a key
+                    live[key_id(b"")] = 0  # the marker from --bump-revision, which etcd 3.6 counts as a key
                     first_at.setdefault(key_id(b""), 0)
                 continue
-            checksum = crc32c(data[start - len(name) : end])
+            checksum = crc32c(data[start - len(revision_key) : end])
             self._all += checksum * _SPREAD
             if not tombstone and mod != main:
-                note(leaves.pgid_at(start), "record", f"revision {main} holds a record of revision {mod}")
+                note(
+                    leaves.pgid_at(start),
+                    "record",
+                    f"the record stored at revision {main} has a mismatched mod_revision of {mod}",
+                )
                 continue
-            number = key_id(key)
-            before = live.get(number)
-            if before is None:
-                before = 0
-                if number not in first_at:
-                    first_at[number] = self._forgotten + len(self._mains)
+            key_hash = key_id(key)
+            old_checksum = live.get(key_hash)
+            if old_checksum is None:
+                old_checksum = 0
+                if key_hash not in first_at:
+                    first_at[key_hash] = self._forgotten + len(self._mains)
             if tombstone:
-                self._sum -= before * _SPREAD
-                live.pop(number, None)
+                self._sum -= old_checksum * _SPREAD
+                live.pop(key_hash, None)
                 self.live.pop(key, None)
                 continue
-            self._sum += (checksum - before) * _SPREAD
-            live[number] = checksum
+            self._sum += (checksum - old_checksum) * _SPREAD
+            live[key_hash] = checksum
             if wanted is None:
                 continue
             if wanted.wants(key, lease):
                 self.live[key] = decode_key_value(raw[start:end])
             elif self.live:
                 self.live.pop(key, None)
-        self._change = change
+        self._change = next_sub
 
     def states(self) -> States:
-        """The states after the last revisions."""
+        """Finish the scan and return the digests of the most recent revisions."""
         self.settle()
         self._state()
         return States(self._mains, self._sums, self._alls)
 
     def settle(self) -> None:
-        """Settle what the last chunk did to keys that were there before."""
+        """Merge the current batch into the key table, and correct the sums for the older records that it replaced."""
         if not self._first:
             return
-        nothing_before = self.touched is None and not len(self.living)
-        first_at, new = KeyTable("Q", {} if nothing_before else self._first), KeyTable("I", self._new)
+        is_first_batch = self.touched is None and not len(self.living)
+        first_at, new = KeyTable("Q", {} if is_first_batch else self._first), KeyTable("I", self._new)
         self._first.clear()
         self._new.clear()
         total, changes = self._changes(first_at, new, self._forgotten)
         if self.touched is not None:
             self.touched.add_new(first_at)
         self._sum += total + sum(changes.values())
-        for place in range(len(self._sums)) if total or changes else ():
-            total += changes.get(self._forgotten + place, 0)
-            self._sums[place] = (self._sums[place] + total) & _MASK
+        for position in range(len(self._sums)) if total or changes else ():
+            total += changes.get(self._forgotten + position, 0)
+            self._sums[position] = (self._sums[position] + total) & _MASK
 
-    def _changes(self, touched: KeyTable, now: KeyTable, begin: int) -> Tuple[int, Dict[int, int]]:
-        """By how much the sums change with what the keys ``touched`` had been before: from the state ``begin`` on, and from each
-        later one."""
+    def _changes(self, touched: KeyTable, current: KeyTable, begin: int) -> Tuple[int, Dict[int, int]]:
+        """Update the live keys, and return the corrections that remove their old checksums from the sums.
+
+        The result is the correction that applies from digest position ``begin``, and further ones by start position.
+        """
         total = 0
         changes: Dict[int, int] = {}
-        for place, before in self.living.replace(touched, now):
-            if place <= begin:
-                total -= before * _SPREAD
+        for position, old_checksum in self.living.replace(touched, current):
+            if position <= begin:
+                total -= old_checksum * _SPREAD
             else:
-                changes[place] = changes.get(place, 0) - before * _SPREAD
+                changes[position] = changes.get(position, 0) - old_checksum * _SPREAD
         return total, changes
 
     def join(self, rest: "Records") -> bool:
-        """Add the run that comes right behind this one; ``False`` when it cannot have come behind it."""
+        """Append the scan of the next range of records. Return False if its revisions cannot follow this range."""
         assert rest.touched is not None
         self.settle()
         rest.settle()
         if rest.opening is None:
             return not rest.touched
-        main, sub, mark = rest.opening
+        main, sub, is_marker = rest.opening
         if main < self.last_main:
             return False
-        if sub != (0 if main > self.last_main else self._change) and main > self.compact and not mark:
+        if sub != (0 if main > self.last_main else self._change) and main > self.compact and not is_marker:
             return False
         if main > self.last_main:
-            self._next(main, sub, mark=mark)
+            self._next(main, sub, mark=is_marker)
         self._change = rest._change
-        # The first state of a rest is that before it, which is known here.
+        # Skip the continuation's first digest: it describes the state before that range, which this scan has.
         begin = max(rest._forgotten, 1)
         if self.live:
             ids = {key_id(key): key for key in self.live}
-            for number in rest.touched.among(ids):
-                del self.live[ids[number]]
+            for key_hash in rest.touched.among(ids):
+                del self.live[ids[key_hash]]
         total, changes = self._changes(rest.touched, rest.living, begin)
         self.live.update(rest.live)
         self.gaps += rest.gaps
         if rest._forgotten:
             for column in (self._mains, self._sums, self._alls):
                 del column[:]
-        before = self._sum
+        base_sum = self._sum
         self._sum += total + sum(changes.values()) + rest._sum
         for position in range(begin, rest._forgotten + len(rest._mains)):
             total += changes.get(position, 0)
-            place = position - rest._forgotten
-            self._mains.append(rest._mains[place])
-            self._sums.append((before + total + rest._sums[place]) & _MASK)
-            self._alls.append((self._all + rest._alls[place]) & _MASK)
+            offset = position - rest._forgotten
+            self._mains.append(rest._mains[offset])
+            self._sums.append((base_sum + total + rest._sums[offset]) & _MASK)
+            self._alls.append((self._all + rest._alls[offset]) & _MASK)
         self._all += rest._all
         self.last_main = rest.last_main
         self._forget()
         return True
 
     def _next(self, main: int, sub: int, *, mark: bool) -> None:
-        """A new main revision begins; a mark may stand at any height, with nothing missing before it."""
+        """Start a new main revision and record any gap before it. A jump to a ``--bump-revision`` marker is not a gap."""
         if self.touched is not None and self.opening is None:
             self.opening = (main, sub, mark)
         elif main > self.last_main + 1 and main > self.compact + 1 and not mark:
@@ -256,7 +264,7 @@ class Records:
         self.last_main = main
 
     def _state(self) -> None:
-        """Write down what all comes to after the last revision."""
+        """Append the digests for the last revision read."""
         self._mains.append(self.last_main)
         self._sums.append(self._sum & _MASK)
         self._alls.append(self._all & _MASK)

@@ -1,11 +1,11 @@
-"""What a later db still holds of an earlier one's time, although it was compacted beyond all that the earlier one holds.
+"""Compare an older db with a newer one that was compacted past the older one's last revision.
 
-A compaction at a revision keeps, of each key, the record that lives then (etcd, mvcc/index.go). So a record of the earlier
-time that is still there has lived ever since: if both dbs are of one history, it lives in the earlier one as well. And a key
-that existed then, and was changed since, lives there with the same creation. So what has lasted ties two dbs together, even
-where there is no revision at which both still know everything.
+Compaction keeps the record of each key that is live at the compact revision (etcd, mvcc/index.go). If both dbs are on
+the same timeline, an old record that survives in the newer db must also be live in the older db. A key that existed
+then and was modified later must have the same create revision in both. These surviving records and create revisions
+link the dbs even if there is no revision at which both are complete.
 
-Hashes under a key that no client can know are compared, values stay where they are.
+Only hashes are transferred, never values. They use a hash key that clients cannot know.
 """
 
 import hashlib
@@ -19,16 +19,19 @@ from requorum.etcdfiles.mvcc import dbfile
 from requorum.etcdfiles.protowire import WireError
 
 _SIZE = 8
-"""Bytes of a hash."""
+"""The size of each hash in bytes."""
 
 
 @dataclass(frozen=True)
 class Matched:
-    """How the remnants in a later db compare with an earlier one, of which ``live`` keys live then.
+    """The result of looking up a newer db's surviving keys in an older db.
 
-    ``kept``: so many of those keys have left a remnant. ``missing``: so many remnants are not of any of them. ``revision``: the
-    newest one at which something was written or created that both have, before the first that the earlier one lacks; 0 for none.
-    ``alone``: so many of its keys were another's then, or not there; 0 where the remnants are not all that lived.
+    - ``live``: the number of live keys in the older db.
+    - ``kept``: the number of those keys that match a hash from the newer db.
+    - ``missing``: the number of hashes from the newer db that match no key.
+    - ``revision``: the newest revision of a write or key creation that both have, before the first mismatch, or 0.
+    - ``only_in_older``: the number of the older db's keys that were different or absent in the newer db at that time.
+      It is 0 unless the hashes cover every key that was live then.
     """
 
     live: int
@@ -39,19 +42,20 @@ class Matched:
 
     @property
     def one_history(self) -> bool:
-        """Whether nothing shows that the two are of different ones. A single record that differs was damaged, on one side or the
-        other; a key that the later one never had was not."""
-        differ = max(
-            (self.missing + 1) // 2, self.alone
-        )  # a key leaves two remnants: its creation, and its last change
-        return not differ or (differ == 1 and self.missing > 0)
+        """Whether the comparison found no evidence that the dbs are on different timelines.
+
+        A single differing record is attributed to damage in either db. A key that the newer db never had is not.
+        """
+        # Each key has two hashes: one for its creation, and one for its last modification.
+        mismatches = max((self.missing + 1) // 2, self.alone)
+        return not mismatches or (mismatches == 1 and self.missing > 0)
 
 
 def remnants_of(path: str, revision: int, key: str) -> bytes:
-    """What a db still holds of the time up to a revision, as hashes of 8 bytes each, in the order of revisions; ``key`` is
-    hexadecimal, of at most 64 bytes.
+    """Hash the records and key creations up to ``revision`` that survive in a db.
 
-    Raises EtcdFileError where the db cannot be read, or is written to meanwhile.
+    Returns concatenated 8-byte hashes in revision order. ``key`` is a hex-encoded hash key of at most 64 bytes. Raises
+    EtcdFileError if the db cannot be read or changes during the read.
     """
     hasher = hashlib.blake2b(key=bytes.fromhex(key), digest_size=_SIZE)
     live: Dict[bytes, Tuple[int, bytes]] = {}
@@ -66,26 +70,28 @@ def remnants_of(path: str, revision: int, key: str) -> bytes:
         else:
             live[kv.key] = main, _hash(hasher, b"record", name, value)
             created[kv.key] = kv.create_revision, _hash_creation(hasher, kv)
-    return b"".join(remnant for _, remnant in sorted((*live.values(), *created.values())))
+    return b"".join(digest for _, digest in sorted((*live.values(), *created.values())))
 
 
 def of_keys(keys: Iterable[Tuple[int, int, bytes]], revision: int, key: str) -> bytes:
-    """The remnants of the time up to a revision that some live keys are, each given by the revisions of its creation and its last
-    change, and its name: what is known where values are not."""
+    """Hash the creation of each live key, and its last modification if that is at or before ``revision``.
+
+    Use this when values are unavailable. Each item of ``keys`` is (create revision, mod revision, name).
+    """
     hasher = hashlib.blake2b(key=bytes.fromhex(key), digest_size=_SIZE)
-    told = []
+    hashes = []
     for created, changed, name in keys:
-        told.append((created, _hash(hasher, b"created", _number(created), name)))
+        hashes.append((created, _hash(hasher, b"created", _number(created), name)))
         if changed <= revision:
-            told.append((changed, _hash_change(hasher, changed, name)))
-    return b"".join(remnant for _, remnant in sorted(told))
+            hashes.append((changed, _hash_change(hasher, changed, name)))
+    return b"".join(digest for _, digest in sorted(hashes))
 
 
-def matched(path: str, revision: int, key: str, remnants: bytes, *, whole: bool = False) -> Matched:
-    """Which remnants a db holds, by what lives in it at the revision; ``key`` as it was for :func:`remnants_of`. ``whole``: they
-    are all that lived in the later db then.
+def matched(path: str, revision: int, key: str, hashes: bytes, *, whole: bool = False) -> Matched:
+    """Look up hashes from a newer db among the keys that are live in the db at ``path`` at ``revision``.
 
-    Raises EtcdFileError where the db cannot be read, or is written to meanwhile.
+    ``key`` is the hash key passed to :func:`hash_survivors`. ``complete`` means that the hashes cover every key that
+    was live in the newer db at that revision. Raises EtcdFileError if the db cannot be read or changes during the read.
     """
     hasher = hashlib.blake2b(key=bytes.fromhex(key), digest_size=_SIZE)
     live: Dict[bytes, Tuple[bytes, int, bytes, int, bytes]] = {}
@@ -100,29 +106,34 @@ def matched(path: str, revision: int, key: str, remnants: bytes, *, whole: bool 
     revisions: Dict[bytes, int] = {}
     for record, main, creation, created, change in live.values():
         revisions[record], revisions[creation], revisions[change] = main, created, main
-    asked = [remnants[offset : offset + _SIZE] for offset in range(0, len(remnants), _SIZE)]
-    found, known = [revisions.get(remnant, 0) for remnant in asked], {*asked}
-    kept = sum(not known.isdisjoint((record, creation, change)) for record, _, creation, _, change in live.values())
-    alone = [main for record, main, _, _, change in live.values() if whole and known.isdisjoint((record, change))]
-    missing, since = found.count(0), min(alone, default=revision + 1)
-    before = [at for at in (found[: found.index(0)] if missing else found) if at < since]
-    return Matched(live=len(live), kept=kept, missing=missing, revision=max(before, default=0), alone=len(alone))
+    digests = [hashes[offset : offset + _SIZE] for offset in range(0, len(hashes), _SIZE)]
+    matches, digest_set = [revisions.get(digest, 0) for digest in digests], {*digests}
+    kept = sum(
+        not digest_set.isdisjoint((record, creation, change)) for record, _, creation, _, change in live.values()
+    )
+    only_in_older = [
+        main for record, main, _, _, change in live.values() if whole and digest_set.isdisjoint((record, change))
+    ]
+    missing, first_mismatch = matches.count(0), min(only_in_older, default=revision + 1)
+    common = [match for match in (matches[: matches.index(0)] if missing else matches) if match < first_mismatch]
+    return Matched(
+        live=len(live), kept=kept, missing=missing, revision=max(common, default=0), alone=len(only_in_older)
+    )
 
 
 def _records(path: str) -> Iterator[Tuple[int, bytes, bytes, KeyValue, bool]]:
-    """Each record of the key bucket, in the order of revisions: its main revision, its name, its bytes and what they mean, and
-    whether it is a tombstone."""
+    """Yield (main revision, revision key, raw value, decoded value, is tombstone) for each record, oldest first."""
     try:
         with Bolt(path) as bolt:
-            before, bucket = bolt.meta.txid, bolt.bucket(b"key")
+            start_txid, bucket = bolt.meta.txid, bolt.bucket(b"key")
             for item in bolt.items(bucket) if bucket is not None else ():
                 name, value = bytes(item.key), bytes(item.value)
-                if value:  # none: the mark that --bump-revision leaves
+                if value:  # skip the empty marker record from --bump-revision
                     main, _, tombstone = dbfile.parse_revision(name)
                     yield main, name, value, decode_key_value(value), tombstone
             bolt.reload()
-            if bolt.meta.txid > before + 1:
-                raise EtcdFileError(path, "it was written to while it was read", "changed")
+            if bolt.meta.txid > start_txid + 1:
+                raise EtcdFileError(path, "the db changed while it was being read", "changed")
     except (BadPage, WireError) as err:
         raise EtcdFileError(path, str(err)) from err
 

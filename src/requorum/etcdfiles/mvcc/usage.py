@@ -1,4 +1,4 @@
-"""What fills a db, by Kubernetes kind. Good for a db that is being written to: pages that change meanwhile are passed over."""
+"""Measure a db's space usage by Kubernetes resource. On a live db, pages that change during the read are skipped."""
 
 from collections import defaultdict
 from dataclasses import dataclass
@@ -16,7 +16,11 @@ _CALLED = {"minions": "nodes", "controllers": "replicationcontrollers"}
 
 @dataclass(frozen=True)
 class Usage:
-    """So many ``keys`` of a kind hold ``live`` bytes; ``history`` are the bytes of older versions, which a compaction frees."""
+    """The space used by one resource type, and the number of its ``keys``.
+
+    ``live`` is the size of the current records in bytes. ``history`` is the size of older versions, which compaction
+    frees.
+    """
 
     kind: str
     keys: int
@@ -25,7 +29,7 @@ class Usage:
 
 
 def kind_of(key: bytes) -> str:
-    """``pods``, or ``certificates.cert-manager.io`` as kubectl calls it; of a key that is not Kubernetes', its first folder."""
+    """Return a key's resource name as kubectl shows it, such as ``pods``. For other keys, return the first path segment."""
     parts = key[:200].decode(errors="replace").split("/")
     if parts[:2] == ["", "registry"] and len(parts) > 3:
         return f"{parts[3]}.{parts[2]}" if "." in parts[2] else _CALLED.get(parts[2], parts[2])
@@ -34,7 +38,7 @@ def kind_of(key: bytes) -> str:
 
 
 def usage_of(path: str) -> Tuple[Usage, ...]:
-    """The largest kinds; raises EtcdFileError or OSError."""
+    """Return the resource types that use the most space, largest first. Raises EtcdFileError or OSError."""
     total: DefaultDict[str, int] = defaultdict(int)
     live: DefaultDict[str, Dict[int, int]] = defaultdict(dict)
     with Bolt(path) as bolt:

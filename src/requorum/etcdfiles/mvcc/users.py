@@ -20,14 +20,14 @@ class User:
 
 
 def read_user(path: str, name: str) -> Optional[User]:
-    """Return a user, or None if the db has no such user. Raises EtcdFileError, whose cause is the BadPage if there is one."""
+    """Return a user, or None if the db has no such user. Raises EtcdFileError, chained to BadPage if a page is damaged."""
     try:
         with bbolt.Bolt(path) as bolt:
             bucket = bolt.bucket(b"authUsers")
             item = bolt.get(bucket, name.encode(errors="replace")) if bucket is not None else None
             return decode(bytes(item.value)) if item is not None else None
     except (bbolt.BadPage, protowire.WireError) as err:
-        raise EtcdFileError(path, f"its users cannot be read: {err}", "failed") from err
+        raise EtcdFileError(path, f"cannot read the etcd users from the db: {err}", "failed") from err
 
 
 def decode(record: bytes) -> User:

@@ -1,11 +1,11 @@
-"""A db read in full: page structure, every record, the hash and counts of ``etcdutl snapshot status``, revision gaps.
+"""Read and check a whole db, and compute the hash and counts that ``etcdutl snapshot status`` reports.
 
-bbolt has no page checksums: a flipped value byte cannot be seen in one file alone, only by comparing members. What can
-be seen is seen here: that the tree is sound (:mod:`requorum.etcdfiles.bolt.tree`), each record's proto and its revision, and
-that no main revision above the compact revision is missing (:mod:`requorum.etcdfiles.mvcc.records`).
+The checks cover the page tree (:mod:`requorum.etcdfiles.bolt.tree`), each record's encoding and revision, and missing
+main revisions above the compact revision (:mod:`requorum.etcdfiles.mvcc.records`). bbolt has no page checksums, so a
+flipped byte in a value cannot be detected from the db alone. Comparing members reveals it.
 
-A large db is read by several processes, as long as it is whole; at the first damage one process begins again, so what is
-said of a damaged db never depends on who read it.
+Several processes read a large db in parallel. At the first sign of damage a single process starts over, so the damage
+report never depends on the number of processes.
 """
 
 import contextlib
@@ -25,17 +25,19 @@ from requorum.etcdfiles.mvcc import dbfile
 from requorum.etcdfiles.mvcc.records import KeysWanted, Records, States
 
 SHARED_FROM = 64 << 20
-"""A file of so many bytes is worth more than one process."""
+"""The minimum file size, in bytes, for reading a db with several processes."""
 
 
 @dataclass(frozen=True)
 class Verified:
-    """What a full reading of a db says.
+    """The result of reading a whole db.
 
-    ``hash`` (CRC-32C over all buckets), ``total_keys`` (items of all buckets, as 3.4 and 3.5 count), ``live_keys``
-    (as 3.6 counts) and ``total_size`` are those of ``snapshot status``. They say nothing unless ``damage`` is empty.
-    ``gaps`` are inclusive ranges of main revisions of which no record is left. ``live`` and ``leases`` answer
-    :class:`KeysWanted`. ``states`` is there to compare members by.
+    - ``hash``, ``total_size``: as in ``snapshot status``. The hash is a CRC-32C over all buckets.
+    - ``total_keys``: the key count of etcd 3.4 and 3.5, which covers the items of all buckets.
+    - ``live_keys``: the key count of etcd 3.6. These four values are meaningful only if ``damage`` is empty.
+    - ``gaps``: the inclusive ranges of main revisions that have no record.
+    - ``live``, ``leases``: the live keys that the caller selected, and the ids of all leases.
+    - ``digests``: the digests of recent revisions, used to compare members.
     """
 
     path: str
@@ -53,7 +55,7 @@ class Verified:
 
     @property
     def sound(self) -> bool:
-        """No damage, no gap."""
+        """Whether the db has no damage and no missing revisions."""
         return not self.damage and not self.gaps
 
 
@@ -61,31 +63,31 @@ NOTHING = KeysWanted()
 
 
 def verify_db(path: str, wanted: KeysWanted = NOTHING, *, trailer: bool = True) -> Verified:
-    """Read all of a db or saved snapshot; raises EtcdFileError only when there is no tree to read at all.
+    """Read and check a whole db or snapshot. Raises EtcdFileError only if the page tree cannot be read at all.
 
-    Without ``trailer`` the sha256 at the end of a saved snapshot is not compared: for one that was just written.
+    Pass ``trailer=False`` to skip the SHA-256 check of a snapshot that was just written.
     """
     with Bolt(path) as bolt:
         return Walk.over(bolt, wanted, trailer=trailer)
 
 
 class NotShared(Exception):
-    """Several processes cannot read this db: it is small, or not whole, or there can be no more processes."""
+    """The db cannot be read in parallel because it is too small, it is damaged, or a child process failed."""
 
 
 class Content:
-    """What ``snapshot status`` tells of a run of leaves: their hash, and the number of their items."""
+    """The running hash and item count of consecutive leaves, computed as in ``snapshot status``."""
 
     def __init__(self) -> None:
         self.crc = self.size = self.items = 0
 
     def add(self, data: bytes) -> None:
-        """Go on with some bytes."""
+        """Add bytes to the hash."""
         self.crc = crc32c(data, self.crc)
         self.size += len(data)
 
     def add_leaves(self, leaves: Leaves) -> None:
-        """Continue with the keys and values of some leaves."""
+        """Add the keys and values of ``leaves`` to the hash and the item count."""
         data, crc, size = memoryview(leaves.data), self.crc, self.size
         for _, begin, end in leaves.spans:
             crc = crc32c(data[begin:end], crc)
@@ -94,15 +96,14 @@ class Content:
         self.items += len(leaves.items)
 
     def join(self, rest: "Content") -> None:
-        """Add what comes right behind."""
+        """Append the hash and counts of the leaves that directly follow."""
         self.crc = crc32c_joined(self.crc, rest.crc, rest.size)
         self.size += rest.size
         self.items += rest.items
 
 
 class Walk:
-    """One pass over the tree of one transaction. With several ``processes`` :meth:`run` raises NotShared where they cannot
-    do it."""
+    """One pass over a db's page tree. With several ``processes``, :meth:`run` can raise ParallelReadError."""
 
     def __init__(self, bolt: Bolt, wanted: KeysWanted, *, trailer: bool, processes: int) -> None:
         self.check_trailer = trailer
@@ -116,7 +117,7 @@ class Walk:
 
     @classmethod
     def over(cls, bolt: Bolt, wanted: KeysWanted, *, trailer: bool) -> Verified:
-        """What is found with as many processes as are good for the file."""
+        """Check a db, in parallel if it is large. Fall back to one process if the parallel read fails."""
         processes = forks.processors() if bolt.file_size >= SHARED_FROM else 1
         if processes > 1:
             with contextlib.suppress(NotShared):
@@ -128,14 +129,14 @@ class Walk:
         for fault in bolt.meta_faults:
             tree.note(0, "meta page", fault)
         if meta.size > bolt.file_size:
-            tree.note(meta.hwm, "truncated", f"{bolt.file_size} of {meta.size} bytes are there")
+            tree.note(meta.hwm, "truncated", f"the file is truncated to {bolt.file_size} of {meta.size} bytes")
         advise(bolt.fd, "WILLNEED")
         self.records.compact = dbfile.read_facts(bolt.path).compact_revision
         for leaves in tree.leaves(bolt.root_bucket()):
             for position, (name, start, end) in enumerate(leaves.items):
                 pgid = leaves.pgid_at(start)
                 if position not in leaves.buckets:
-                    tree.note(pgid, "page", f"{name!r} at the top is no bucket")
+                    tree.note(pgid, "page", f"top-level key {name!r} is not a bucket")
                     continue
                 try:
                     bucket = bbolt.bucket_at(leaves.data[start:end], pgid)
@@ -144,7 +145,7 @@ class Walk:
                     continue
                 self.content.add(name)
                 self.bucket(name, bucket)
-        states = self.records.states()
+        digests = self.records.states()
         return Verified(
             path=bolt.path,
             hash=self.content.crc,
@@ -157,7 +158,7 @@ class Walk:
             damage=tuple(tree.damage),
             live=self.records.live,
             leases=self.leases,
-            states=states,
+            states=digests,
         )
 
     def bucket(self, name: bytes, bucket: Bucket) -> None:
@@ -179,25 +180,25 @@ class Walk:
         self.records.read(leaves, self.tree.note)
 
     def key_bucket_shared(self, bucket: Bucket) -> None:
-        """This process reads the first part of the key bucket while forks of it read the others."""
+        """Read the first part of the ``key`` bucket in this process, and the other parts in child processes."""
         if self.tree.damage:
             raise NotShared
-        above = Tree(self.bolt)
+        upper_tree = Tree(self.bolt)
         try:
-            own, *others = above.cut(bucket, self.processes)
-            with forks.beside([self._part(buckets) for buckets in others], keep=(self.bolt.fd,)) as results:
-                self._read_whole(own)
-                if not self.tree.join(bytes(above.seen)):
+            first_part, *other_parts = upper_tree.cut(bucket, self.processes)
+            with forks.beside([self._part(part) for part in other_parts], keep=(self.bolt.fd,)) as results:
+                self._read_whole(first_part)
+                if not self.tree.join(bytes(upper_tree.seen)):
                     raise NotShared
-                for content, records, seen in results():
+                for content, records, visited in results():
                     self.content.join(content)
-                    if not (self.tree.join(seen) and self.records.join(records)):
+                    if not (self.tree.join(visited) and self.records.join(records)):
                         raise NotShared
         except (BadPage, forks.Failed) as err:
             raise NotShared from err
 
     def _read_whole(self, subtrees: Sequence[Subtree]) -> None:
-        """Read a part of the key bucket; raises NotShared at the first damage."""
+        """Read part of the ``key`` bucket. Raises ParallelReadError at the first sign of damage."""
         for leaves in self.tree.below(subtrees):
             self.key_leaves(leaves)
             if self.tree.damage:
@@ -206,7 +207,7 @@ class Walk:
             raise NotShared
 
     def _part(self, subtrees: Sequence[Subtree]) -> Callable[[], object]:
-        """What a fork does: the fields of its own copy of this begin anew."""
+        """Return a task for a child process, which resets its copy of this object and reads ``subtrees``."""
 
         def read() -> Tuple[Content, Records, bytes]:
             self.tree, self.content = Tree(self.bolt), Content()
@@ -217,7 +218,7 @@ class Walk:
         return read
 
     def trailer(self) -> Optional[str]:
-        """The sha256 at the end of a saved snapshot, once it is proven right; ``None`` where there is no trailer."""
+        """Check and return the SHA-256 at the end of a snapshot. Return None if it is absent, skipped or invalid."""
         size = self.bolt.file_size
         if not self.check_trailer or not dbfile.has_trailer(size):
             return None
@@ -235,6 +236,6 @@ class Walk:
             self.tree.note_at(offset, "unreadable", err.why)
             return None
         if stored != digest.digest():
-            self.tree.note_at(end, "trailer", "the sha256 at the end does not match")
+            self.tree.note_at(end, "trailer", "the snapshot's SHA-256 checksum does not match its contents")
             return None
         return digest.hexdigest()
