@@ -1,1 +1,1 @@
-"""etcd's write-ahead log: read past damage, and written anew for the workbench."""
+"""Read etcd's write-ahead log (WAL) even if it is damaged, and write a new WAL for a temporary etcd."""

@@ -1,15 +1,15 @@
-"""Which bytes behind damage are records: those whose chain of checksums runs on to what is known.
+"""Find the real WAL records after a damaged region by following their CRC chain.
 
-A value that a client wrote may hold bytes that look like records, with checksums that fit each other. Where the head of
-the record that carries them is lost, nothing near tells them from records. But they cannot fit what comes behind the
-value: its first record goes on from a checksum that no client knows. So what counts is a chain that runs to the end of
-the segment: to the checksum that the next segment begins with, to the zeroes behind the last record, or to a last record
-that is half written. It is looked for from the end backwards, where each checksum is computed once, whatever the bytes.
+A client's value can contain bytes that look like records with consistent CRCs. If the header of the enclosing record is
+lost, nothing nearby distinguishes them from real records. However, they cannot chain to the next real record, whose CRC
+seed no client knows. A chain is therefore accepted if it reaches the end of the segment: the next segment's initial
+CRC, the trailing zeros, or a torn last record. The search runs backward so that each CRC is computed once.
 
-A chain that ends at other damage before that counts only where it cannot lie within one record: it is longer than any
-request may be, or it holds more entries than have room in what is damaged around it. What remains is the very last
-record: where its head is lost, a client's bytes in it can run to the end, and look like records. The reader names the
-entries that it found behind damage, so that other logs are believed first.
+A chain that ends at further damage is accepted only if it cannot be inside one record. It must be longer than any
+request, or account for more entries than fit in the damaged bytes around it.
+
+One risk remains. If the header of the very last record is lost, forged records inside it can reach the end. The reader
+therefore flags entries found after damage, so that other WALs take precedence.
 """
 
 from array import array
@@ -23,34 +23,36 @@ from requorum.etcdfiles.protowire import WireError
 
 METADATA, ENTRY, STATE, CRC, SNAPSHOT = 1, 2, 3, 4, 5
 LEAST_ENTRY = 24
-"""Bytes: no record of an entry is shorter, its length field included."""
+"""The minimum size of an entry record in bytes, including its length field."""
 LONGEST_REQUEST = 10 << 20
-"""Bytes: etcd warns of a --max-request-bytes beyond it (embed/config.go)."""
+"""The assumed maximum request size. etcd warns if ``--max-request-bytes`` is larger (embed/config.go)."""
 MOST_CANDIDATES = 2 << 20
-"""No segment of etcd's own size holds more records; bytes that look like more are not looked through."""
+"""The number of candidate records at which the search gives up. A standard-size segment cannot have more records."""
 _CHUNK = 4 << 20
 _HEAD = 40
 _ORDER = (1 << 31) - 1
 """The order of x modulo the polynomial of CRC-32C, which has the factor x + 1."""
 _MANY = 4
-_TOO_MUCH = "too much of what follows looks like WAL records to tell which are"
+_TOO_MUCH = "the data after the damage has too many possible WAL records to identify the real ones"
 
 
 def effort(size: int) -> int:
-    """So many bytes are read again, at most, to make sense of damage in so many: bytes that were made to look like records could
-    ask for each other without end."""
+    """Return the maximum number of bytes to reread when analyzing damage in ``size`` bytes.
+
+    Without a limit, data crafted to look like records could cause unbounded work.
+    """
     return 4 * size + (16 << 20)
 
 
 Found = Tuple[int, int, int, int, bytes]
-"""(offset, end, type, stored checksum, data)."""
+"""A record found after damage, as (start offset, end offset, type, stored CRC, data)."""
 
 
 def entry_head(data: bytes) -> Optional[Tuple[int, int, int, int]]:
-    """(type, index, term, where its data begin) of an entry as etcd writes it, fields in order; ``None`` for other bytes.
+    """Return (type, index, term, payload offset) of an entry in etcd's own encoding, or None for any other data.
 
-    Since 3.7 a normal entry does not name its type.
-    The checksum does not cover a record's type, so the form has to tell an entry from a hard state.
+    The CRC does not cover a record's type, so this strict parse is what distinguishes an entry from a hard state. etcd
+    3.7 and later omit the type field of a normal entry.
     """
     try:
         kind, position = (data[1], 2) if data[0] == 0x08 else (0, 0)
@@ -81,16 +83,16 @@ def entry_head(data: bytes) -> Optional[Tuple[int, int, int, int]]:
 
 
 class Chains:
-    """All that is framed like a record from a damaged place to the end of a segment, and how each goes on."""
+    """The candidate records between a damaged offset and the end of a segment, and the CRC links between them."""
 
     def __init__(
         self, fd: int, size: int, begin: int, following: Optional[int], bad: BadBlocks, *, most: int = MOST_CANDIDATES
     ) -> None:
         self.fd, self.size, self.following, self.bad = fd, size, following, bad
         self.why = ""
-        """Why nothing more is found, where that is not simply that nothing is there."""
+        """The reason why the search for records failed. Empty if there was simply nothing to find."""
         self.data_end = begin
-        """Behind this there are zeroes only."""
+        """The offset after which the segment contains only zeros."""
         self.offsets = array("Q")
         self.ends = array("Q")
         self.crcs = array("I")
@@ -102,32 +104,32 @@ class Chains:
             self.offsets = array("Q")
         self.left = effort(self.data_end - begin)
         self.known = bytearray(len(self.offsets))
-        """1: the chain from this one runs to the end of the segment; 2: and a checksum proves it."""
+        """The status of each candidate: 1 if its chain reaches the end of the segment, 2 if a CRC also confirms it."""
         self._needs: Dict[int, int] = {}
         self._asked: Dict[int, int] = {}
         self._link()
 
     def next_from(self, offset: int, before: int) -> Optional[Found]:
-        """The first record from ``offset`` on that is one. ``before``: the index of the last entry, 0 if none is known."""
+        """Return the first confirmed record at or after ``offset``. ``previous_index`` is the last entry read, or 0."""
         number = bisect_left(self.offsets, offset)
-        self.left -= len(self.known) >> 4  # looked through below
-        known = self.known.find(2, number)
-        island = self._island(number, known, offset, before)
-        chosen = known if island is None else island
+        self.left -= len(self.known) >> 4  # the cost of the searches below
+        confirmed = self.known.find(2, number)
+        isolated = self._island(number, confirmed, offset, before)
+        chosen = confirmed if isolated is None else isolated
         if self.left < 0:
             self.why = _TOO_MUCH
             return None
         if chosen < 0:
             if not self.why and number < len(self.offsets):
-                self.why = "what follows looks like WAL records, but nothing proves that they are"
+                self.why = "the data after the damage looks like WAL records, but cannot be verified"
             return None
         data = self._data(chosen)
         return self.offsets[chosen], self.ends[chosen], self.kinds[chosen], self.crcs[chosen], data
 
-    def _look(self, begin: int, most: int) -> None:
-        """Note everything that is framed as etcd frames a record: its length field says what the record itself says."""
+    def _look(self, begin: int, max_candidates: int) -> None:
+        """Collect every candidate record whose frame length agrees with the length encoded in the record."""
         base = (begin + 7) // 8 * 8
-        while base < self.size and len(self.offsets) < most:
+        while base < self.size and len(self.offsets) < max_candidates:
             data = next_data(self.fd, base)
             if data is None:
                 return
@@ -142,11 +144,15 @@ class Chains:
             base += _CHUNK
 
     def _look_through(self, chunk: bytes, base: int) -> None:
-        types, fields, kinds, tops = chunk[8::8], chunk[10::8], chunk[9::8], chunk[7::8]
+        types, fields, kinds, high_bytes = chunk[8::8], chunk[10::8], chunk[9::8], chunk[7::8]
         last = min(len(fields), _CHUNK // 8)
         word = types.find(b"\x08", 0, last)
         while word >= 0:
-            if fields[word] == 0x10 and METADATA <= kinds[word] <= SNAPSHOT and (tops[word] > 0x80 or not tops[word]):
+            if (
+                fields[word] == 0x10
+                and METADATA <= kinds[word] <= SNAPSHOT
+                and (high_bytes[word] > 0x80 or not high_bytes[word])
+            ):
                 self._note(chunk, base, word * 8)
             word = types.find(b"\x08", word + 1, last)
 
@@ -154,14 +160,14 @@ class Chains:
         length = int.from_bytes(chunk[start : start + 7], "little")
         if not 0 < length <= self.size - base - start - 8:
             return
-        head = chunk[start + 8 : start + _HEAD]
+        header = chunk[start + 8 : start + _HEAD]
         try:
-            crc, pos = protowire.read_varint(head, 3)
-            kind, size = head[1], 0
+            crc, pos = protowire.read_varint(header, 3)
+            kind, size = header[1], 0
             if kind != CRC:
-                if head[pos] != 0x1A:
+                if header[pos] != 0x1A:
                     return
-                size, pos = protowire.read_varint(head, pos + 1)
+                size, pos = protowire.read_varint(header, pos + 1)
         except (IndexError, WireError):
             return
         pad = -length % 8
@@ -174,7 +180,7 @@ class Chains:
         self.sizes.append(size)
 
     def _data(self, number: int) -> bytes:
-        """The data of a candidate: they end where the record does, before the padding."""
+        """Read the data field of a candidate record, without the padding."""
         size = self.sizes[number]
         if not size:
             return b""
@@ -185,7 +191,7 @@ class Chains:
         return 3 + len(protowire.varint(self.crcs[number])) + 1 + len(protowire.varint(self.sizes[number]))
 
     def _link(self) -> None:
-        """From the end backwards: which chains run to it."""
+        """Mark the candidates whose CRC chain reaches the end of the segment, working backward."""
         following = -1
         for number in range(len(self.offsets) - 1, -1, -1):
             if self.left < 0:
@@ -212,7 +218,7 @@ class Chains:
         return number if number < len(self.offsets) and self.offsets[number] == offset else -1
 
     def _goes_on(self, number: int, following: int) -> bool:
-        """Whether the second one's checksum goes on from the first one's."""
+        """Return whether the CRC of candidate ``following`` continues from the CRC of candidate ``number``."""
         crc = self.crcs[number]
         if self.kinds[following] == CRC:
             return self.crcs[following] == crc
@@ -223,42 +229,43 @@ class Chains:
             self._asked[following] = self._asked.get(following, 0) + 1
             if self._asked[following] < _MANY:
                 return crc32c(self._data(following), crc) == self.crcs[following]
-            # Many ask: compute what the first one's must be, once. A CRC is shifted back by going on around.
+            # Many candidates lead here, so compute the required seed once. CRC shifts are cyclic, so a long forward
+            # shift acts as a backward shift.
             size = self.sizes[following]
-            wrong = self.crcs[following] ^ crc32c(self._data(following))
-            self._needs[following] = crc32c_joined(wrong, 0, -size % _ORDER)
+            difference = self.crcs[following] ^ crc32c(self._data(following))
+            self._needs[following] = crc32c_joined(difference, 0, -size % _ORDER)
         return self._needs[following] == crc
 
     def _cut(self, offset: int) -> bool:
-        """Whether the file ends within a record that begins at ``offset``."""
-        head = read_past(self.fd, min(_HEAD, self.size - offset), offset, self.bad)
-        length = int.from_bytes(head[:7], "little")
-        return len(head) < 16 or (length > self.size - offset - 8 and head[8] == 0x08 and head[10] == 0x10)
+        """Return whether the file ends in the middle of the record that starts at ``offset``."""
+        header = read_past(self.fd, min(_HEAD, self.size - offset), offset, self.bad)
+        length = int.from_bytes(header[:7], "little")
+        return len(header) < 16 or (length > self.size - offset - 8 and header[8] == 0x08 and header[10] == 0x10)
 
     def _half_written(self, number: int) -> bool:
-        """Whether a sector of a last record is all zeroes (decoder.go, isTornEntry)."""
+        """Return whether a candidate record has an all-zero sector, which indicates a torn write (decoder.go, isTornEntry)."""
         start, end = self.offsets[number], min(self.ends[number], self.size)
         self.left -= end - start
         raw = read_past(self.fd, end - start, start, self.bad)
         for sector in range(start // 512 * 512, end, 512):
-            piece = raw[max(sector - start, 0) : sector + 512 - start]
-            if piece and not piece.strip(b"\0"):
+            chunk = raw[max(sector - start, 0) : sector + 512 - start]
+            if chunk and not chunk.strip(b"\0"):
                 return True
         return False
 
-    def _island(self, at: int, known: int, offset: int, before: int) -> Optional[int]:
-        """The first record of a chain that ends at other damage, but cannot lie within one record."""
-        stop = known if known >= 0 else len(self.offsets)
-        until = self.offsets[known] if known >= 0 else self.data_end
-        after = self._first_index(known) if known >= 0 and before else 0
-        if until - offset <= LONGEST_REQUEST and after - before <= 2:
+    def _island(self, first: int, confirmed: int, offset: int, previous_index: int) -> Optional[int]:
+        """Return the first candidate of a chain that ends at further damage but cannot be inside one record, or None."""
+        stop = confirmed if confirmed >= 0 else len(self.offsets)
+        until = self.offsets[confirmed] if confirmed >= 0 else self.data_end
+        next_index = self._first_index(confirmed) if confirmed >= 0 and previous_index else 0
+        if until - offset <= LONGEST_REQUEST and next_index - previous_index <= 2:
             return None
-        seen = bytearray(stop)
-        for begin in range(at, stop):
+        visited = bytearray(stop)
+        for begin in range(first, stop):
             number = begin
             chain: List[int] = []
-            while 0 <= number < stop and not seen[number]:
-                seen[number] = 1
+            while 0 <= number < stop and not visited[number]:
+                visited[number] = 1
                 chain.append(number)
                 following = self._at(self.ends[number])
                 if following < 0 or following >= stop:
@@ -271,27 +278,35 @@ class Chains:
             size = self.ends[chain[-1]] - self.offsets[begin]
             if size > LONGEST_REQUEST:
                 return begin
-            room = (until - offset - size) // LEAST_ENTRY
-            if after and after - before - 2 > room and self._within(chain, before, after):
+            max_hidden = (until - offset - size) // LEAST_ENTRY
+            if (
+                next_index
+                and next_index - previous_index - 2 > max_hidden
+                and self._within(chain, previous_index, next_index)
+            ):
                 return begin
         return None
 
     def _first_index(self, number: int) -> int:
-        """The index of the first entry of a chain that is known to run to the end."""
+        """Return the raft index of the first entry in the confirmed chain that starts at candidate ``number``, or 0."""
         while number >= 0:
             if self.kinds[number] == ENTRY:
-                head = entry_head(self._data(number))
-                return head[1] if head else 0
+                header = entry_head(self._data(number))
+                return header[1] if header else 0
             number = self._at(self.ends[number])
         return 0
 
-    def _within(self, chain: List[int], before: int, after: int) -> bool:
-        """Whether a chain's entries are consecutive and lie between two indexes."""
-        last = before
+    def _within(self, chain: List[int], previous_index: int, next_index: int) -> bool:
+        """Return whether a chain's entries are consecutive and strictly between ``previous_index`` and ``next_index``."""
+        last = previous_index
         for number in chain:
             if self.kinds[number] == ENTRY:
-                head = entry_head(self._data(number))
-                if head is None or head[1] >= after or (head[1] != last + 1 if last > before else head[1] <= before):
+                header = entry_head(self._data(number))
+                if (
+                    header is None
+                    or header[1] >= next_index
+                    or (header[1] != last + 1 if last > previous_index else header[1] <= previous_index)
+                ):
                     return False
-                last = head[1]
-        return last > before
+                last = header[1]
+        return last > previous_index

@@ -1,8 +1,8 @@
-"""Keyed hashes of log entries: what two logs hold is compared in a few numbers, without moving the entries.
+"""Compute keyed hashes of WAL entries, so that two WALs can be compared without transferring the entries.
 
-Each entry has a 64-bit hash over its term, index, type and data, keyed by whoever compares: without the key nobody can
-make two entries that look alike. A range of entries is compared by the sum of its hashes, modulo 2 to the power of 64.
-A 3.7 leaves the type of a normal entry out, older versions write it as 0: both hash alike.
+Each entry has a 64-bit hash of its term, index, type and data. The caller chooses the key, without which collisions
+cannot be crafted. A range of entries is compared by the sum of its hashes modulo 2 ** 64. etcd 3.7 omits the type of a
+normal entry and older versions write 0, but both encodings get the same hash.
 """
 
 from array import array
@@ -13,15 +13,14 @@ MASK = (1 << 64) - 1
 
 
 class EntryHashes:
-    """The hash of every whole entry of a log, by its index; eight bytes an entry."""
+    """The 8-byte hash of each intact entry in a WAL, by raft index."""
 
     def __init__(self, key: bytes) -> None:
         self._key = key
         self._blocks: List[Tuple[int, "array[int]"]] = []
 
     def take(self, index: int, data: bytes, payload: int) -> None:
-        """The hash of the entry that is encoded in ``data``, which comes behind all that are there; its own data begin at
-        ``payload``."""
+        """Hash the encoded entry ``data``, whose payload starts at offset ``payload``. Indexes must be ascending."""
         if data[1] == 0 and data[0] == 0x08:
             data = data[2:] if payload < len(data) or data[-2:] != b"\x22\x00" else data[2:-2]
         elif payload == len(data) and data[-2:] == b"\x22\x00":
@@ -35,7 +34,7 @@ class EntryHashes:
         self._blocks.append((index, array("Q", (value,))))
 
     def truncate(self, index: int) -> None:
-        """Forget the entries from ``index`` on."""
+        """Drop the hashes at and after ``index``."""
         while self._blocks and self._blocks[-1][0] >= index:
             self._blocks.pop()
         if self._blocks:
@@ -52,7 +51,7 @@ class EntryHashes:
         raise KeyError(index)
 
     def sum(self, first: int, last: int) -> Optional[int]:
-        """The sum over entries ``first`` to ``last``; ``None`` where one of them is not whole."""
+        """Return the sum of the hashes of entries ``first`` to ``last``, or None if any is missing or damaged."""
         for begin, block in self._blocks:
             if begin <= first and last < begin + len(block):
                 return sum(block[first - begin : last - begin + 1]) & MASK

@@ -1,10 +1,10 @@
-"""A set of log indexes, held as runs: a gap may be of millions."""
+"""A set of raft indexes, stored as ranges because a gap in a WAL can span millions of entries."""
 
 from typing import Iterable, Iterator, Sequence, Tuple, Union, overload
 
 
 class Indexes(Sequence[int]):
-    """Ascending indexes; reads like a tuple of them. ``runs`` are (first, last) pairs, both included."""
+    """An ascending sequence of indexes that behaves like a tuple. ``ranges`` holds inclusive (first, last) pairs."""
 
     def __init__(self, runs: Iterable[Tuple[int, int]] = ()) -> None:
         self.runs = tuple(runs)
@@ -26,11 +26,11 @@ class Indexes(Sequence[int]):
     def __getitem__(self, position: Union[int, slice]) -> Union[int, Tuple[int, ...]]:
         if isinstance(position, slice):
             return tuple(self[number] for number in range(*position.indices(len(self))))
-        left = position if position >= 0 else position + len(self)
+        offset = position if position >= 0 else position + len(self)
         for first, last in self.runs:
-            if 0 <= left <= last - first:
-                return first + left
-            left -= last - first + 1
+            if 0 <= offset <= last - first:
+                return first + offset
+            offset -= last - first + 1
         raise IndexError(position)
 
     def __eq__(self, other: object) -> bool:
@@ -46,4 +46,4 @@ class Indexes(Sequence[int]):
 
 
 NONE = Indexes()
-"""No index at all."""
+"""The empty set of indexes."""

@@ -1,9 +1,9 @@
-"""What the records of a WAL come to: the log as raft takes it, with what is damaged in it named.
+"""Reconstruct the raft log from WAL records, and report any damage.
 
-As in etcd (wal.go, ReadAll), an entry with an index seen before replaces it and all that followed, whatever their terms: a
-leader may bring back an older entry (figure 8 of the raft paper). Never at or below what the log says is committed: that
-is damage. A snapshot mark ahead of the last entry is a snapshot that the leader sent: entries go on behind it, and what
-lies between was never here. Doubt begins at damage: what may have been replaced within it does not count as read.
+As in etcd (wal.go, ReadAll), an entry with a repeated index replaces that entry and all later ones. Terms do not
+matter, because a leader can reinstate an older entry (figure 8 of the raft paper). Replacing a committed entry is
+reported as damage. A snapshot record beyond the last entry comes from the leader: the log continues after it, and the
+skipped entries were never in this WAL. Entries that a damaged region may have replaced count as unreadable.
 """
 
 from bisect import bisect_right
@@ -33,16 +33,16 @@ from requorum.etcdfiles.wal.scan import (
 )
 
 _UNKNOWN = 1 << 63
-"""How many entries lie in a file that is missing."""
+"""A sentinel for an unknown number of entries, such as those in a missing segment."""
 RESERVED = 64_000_000
-"""etcd reserves so many bytes for each segment (wal.go, SegmentSizeBytes), and cuts one to what it holds once it holds more."""
+"""The bytes that etcd preallocates per segment (wal.go, SegmentSizeBytes). It trims a segment only after exceeding them."""
 MAX_JUMP = 1 << 20
-"""An entry that is further ahead than this, without a snapshot mark or damage before it, is none that etcd wrote."""
+"""The largest plausible jump in entry indexes, unless a snapshot record or damage explains the jump."""
 
 
 @dataclass(frozen=True)
 class Segment:
-    """One WAL file by name."""
+    """A WAL segment file, with the sequence number and first index from its name."""
 
     path: str
     seq: int
@@ -51,7 +51,7 @@ class Segment:
 
 @dataclass(frozen=True)
 class TermRange:
-    """Entries ``first`` to ``last`` (both included) are there, whole, and of one term."""
+    """An inclusive range of intact entries that have the same term."""
 
     first: int
     last: int
@@ -60,19 +60,21 @@ class TermRange:
 
 @dataclass(frozen=True)
 class Log:
-    """What a WAL holds, as raft would take it (an entry with an index seen before replaces what followed).
+    """The raft log reconstructed from a WAL, without the entries that were later overwritten.
 
-    ``runs`` covers every whole entry, also those behind damage; ``entries`` has the bodies of the ones that the reader
-    was asked to keep. ``unreadable`` are indexes that must have been there but cannot be read. ``end`` says how the
-    last segment ends: ``clean`` (zeroes or the end of a full file), ``torn`` (one half-written record, then only
-    zeroes), ``cut`` (the file stops within a record) or ``broken`` (damage with more behind it).
-
-    ``found`` are the entries that were found where damage hides how they follow on what is before it, ``unchecked`` those
-    of them whose own bytes no checksum covers: either counts for less than an entry of a log without damage.
-    ``superseded`` are entries that a snapshot from the leader has overtaken, and which etcd reads all the same: never
-    committed. ``growing``: etcd was writing the log, which is read up to its last whole record. ``behind``: at most so many
-    entries lie in what is broken at its end; ``None`` where nobody knows. ``brimful``: the last segment ends right behind its
-    last record, before what etcd reserves for one: somebody cut it, or a full disk did.
+    - ``marks``: the snapshot records.
+    - ``runs``: the ranges of all intact entries, including those after damage.
+    - ``entries``: the entries whose payloads the caller asked to keep.
+    - ``unreadable``: the indexes that must have existed but cannot be read.
+    - ``end``: how the last segment ends. It is ``clean`` (zeros, or the end of a full file), ``torn`` (a partly written
+      record, then zeros), ``cut`` (truncated within a record) or ``broken`` (damage followed by more data).
+    - ``found``: the entries whose link to earlier records is hidden by damage. They are trusted less than others.
+    - ``unchecked``: the entries in ``found`` whose own bytes could not be verified by a CRC.
+    - ``superseded``: never-committed entries that a snapshot from the leader made obsolete. etcd still reads them.
+    - ``growing``: whether etcd was writing the WAL, which was then read up to its last complete record.
+    - ``behind``: the maximum number of entries in a broken tail, or None if unknown.
+    - ``brimful``: whether the last segment ends right after its last record, short of the preallocated size. This means
+      that the file was truncated or the disk was full.
     """
 
     wal_dir: str
@@ -98,13 +100,13 @@ class Log:
 
     @property
     def last(self) -> Tuple[int, int]:
-        """(term, index) of the last whole entry; of the newest snapshot mark when no entry follows it; else (0, 0)."""
-        mark = max(((mark.term, mark.index) for mark in self.marks), default=(0, 0))
-        return max((self.runs[-1].term, self.runs[-1].last), mark) if self.runs else mark
+        """The (term, index) of the last intact entry or the newest snapshot record, whichever is later, or (0, 0)."""
+        snapshot = max(((snapshot.term, snapshot.index) for snapshot in self.marks), default=(0, 0))
+        return max((self.runs[-1].term, self.runs[-1].last), snapshot) if self.runs else snapshot
 
     def term_at(self, index: int) -> Optional[int]:
-        """The term of a whole entry, ``None`` where there is none."""
-        low, high = 0, len(self.runs)  # a log with many holes has many runs
+        """Return the term of the entry at ``index``, or None if it is missing or damaged."""
+        low, high = 0, len(self.runs)  # binary search, because a badly damaged WAL has many ranges
         while low < high:
             middle = (low + high) // 2
             if self.runs[middle].last < index:
@@ -114,42 +116,42 @@ class Log:
         return self.runs[low].term if low < len(self.runs) and self.runs[low].first <= index else None
 
     def readable_to(self, start: int) -> int:
-        """The last index up to which every entry from ``start`` on is whole; ``start - 1`` when that one is not."""
+        """Return the end of the intact range of entries that begins at ``start``, or ``start - 1`` if there is none."""
         index = start - 1
-        for run in self.runs:
-            if run.first <= index + 1 <= run.last:
-                index = run.last
+        for term_range in self.runs:
+            if term_range.first <= index + 1 <= term_range.last:
+                index = term_range.last
         return index
 
 
 @dataclass
 class Reading:
-    """The state of one pass over the segments."""
+    """The state of one pass over a WAL's segments."""
 
     wal_dir: str
     keep_after: int
     hashes: Optional[EntryHashes] = None
     start: int = 0
-    """Entries up to this index are passed over."""
+    """The index up to which entries are skipped."""
     previous: Optional[int] = None
-    """The stored checksum of the record before; ``None`` where it is not known."""
+    """The CRC stored in the previous record, or None if unknown."""
     first_index: int = 1
     position: int = 0
-    """The index of the last entry, damaged or not, or of a snapshot mark that it goes on from; 0 where none is known."""
+    """The index of the last entry (even if damaged) or of the snapshot that the log continues from, or 0 if unknown."""
     entry_at: int = 0
-    """The index of the last entry, damaged or not."""
+    """The index of the last entry read, even if it is damaged."""
     jumps: List[int] = field(default_factory=list)
-    """Snapshot marks that entries may go on from: of snapshots that the leader sent."""
+    """The indexes of the snapshots received from the leader. The log can continue after any of them."""
     hidden: int = 0
-    """At most so many entries lie in what is damaged since the last whole one."""
+    """The maximum number of entries in the damaged data since the last intact entry."""
     committed: int = 0
-    """What was known to be committed before that damage."""
+    """The commit index that was known before the current damaged region."""
     known_commit: int = 0
-    """The highest commit index of all hard states, and of the marks of this log's own snapshots."""
+    """The highest index known to be committed, from any hard state or any snapshot that this member took itself."""
     apart: bool = False
-    """Whether damage hides how what comes follows on what was before, and nothing proved since that it does."""
+    """Whether damage has broken the CRC chain, and the records after the damage are still unconfirmed."""
     foreign: bool = False
-    """Whether a segment does not continue the one before."""
+    """Whether any segment's initial CRC failed to match the end of the previous segment."""
     ids: Tuple[int, int] = (0, 0)
     hard_state: Optional[HardState] = None
     marks: List[SnapshotMark] = field(default_factory=list)
@@ -157,57 +159,64 @@ class Reading:
     entries: Dict[int, Entry] = field(default_factory=dict)
     conf_changes: List[Entry] = field(default_factory=list)
     lost: List[List[int]] = field(default_factory=list)
-    """Runs of indexes between the whole entries that must have been there."""
+    """The index ranges between intact entries that must have existed but cannot be read."""
     damaged: List[int] = field(default_factory=list)
-    """Indexes of damaged entries behind the last whole one."""
+    """The indexes of the damaged entries after the last intact entry."""
     found: List[List[int]] = field(default_factory=list)
     unchecked: List[int] = field(default_factory=list)
     overtaken: List[Tuple[int, int]] = field(default_factory=list)
-    """(mark, last) of snapshots from the leader that contradict this log, which went on to ``last``."""
+    """A (snapshot index, last entry index) pair for each snapshot from the leader that conflicted with this log."""
     damage: List[Damage] = field(default_factory=list)
     end: str = CLEAN
     growing: bool = False
     behind: Optional[int] = None
-    """At most so many entries lie in what is broken at the end."""
+    """The maximum number of entries in the damaged tail of the WAL, or None if unknown."""
     brimful: bool = False
 
     def fault(self, path: str, offset: int, kind: str, detail: str, index: Optional[int] = None) -> None:
         self.damage.append(Damage(path, offset, kind, detail, index))
 
     def missing(self, segment: Segment, seq: int) -> None:
-        """A segment before this one is not there."""
-        self.fault(segment.path, 0, "missing segment", f"WAL file {seq:016x} is missing before it")
+        """Record that the segment with sequence number ``seq``, which precedes ``segment``, is missing."""
+        self.fault(
+            segment.path, 0, "missing segment", f"an earlier WAL segment is missing (sequence number {seq:016x})"
+        )
         self.previous, self.hidden = None, _UNKNOWN
 
     def segment(self, segment: Segment, seed: Optional[int], *, last: bool, live: bool) -> None:
-        """Take one segment's records; ``seed`` is the checksum that the next one goes on from, where it is known."""
+        """Process the records of one segment. ``seed`` is the next segment's initial CRC, if known."""
         scan = Scan(segment.path, self.previous, seed, live=live)
         self.first_index = max(segment.first_index, 1)
-        faults, empty, offset, begun, found_before = len(self.damage), True, 0, 0, len(self.found)
+        damage_before, empty, offset, resync_offset, found_before = len(self.damage), True, 0, 0, len(self.found)
         for record in scan.records():
             if record.offset > offset:
                 self.hidden += (record.offset - offset) // LEAST_ENTRY + 1
             offset = record.end
             if empty and record.type != CRC:
-                self.fault(record.path, record.offset, "chain", "it does not begin with a checksum mark")
+                self.fault(record.path, record.offset, "chain", "the WAL segment does not start with a CRC record")
             empty = False
             if not record.checked:
-                self.apart, begun = True, record.offset
+                self.apart, resync_offset = True, record.offset
             if not record.sound:
                 self.unsound(record)
             elif record.type == CRC:
                 if record.offset == 0 and self.previous not in (None, 0, record.crc):
-                    self.fault(record.path, record.offset, "chain", "it does not continue the WAL file before it")
+                    self.fault(
+                        record.path,
+                        record.offset,
+                        "chain",
+                        "the segment's initial CRC does not match the previous WAL segment",
+                    )
                     self.hidden, self.foreign = _UNKNOWN, True
             else:
                 self.take(record)
         if empty and not scan.damage:
-            self.fault(segment.path, 0, "empty", "it holds no record")
+            self.fault(segment.path, 0, "empty", "the WAL segment contains no records")
             scan.end = BROKEN
         self.damage += scan.damage
         self.previous = scan.previous
-        proven = scan.at - begun > LONGEST_REQUEST if last else seed is not None and seed == scan.previous
-        if begun and proven and not self.foreign:  # no client's value holds such a chain
+        confirmed = scan.at - resync_offset > LONGEST_REQUEST if last else seed is not None and seed == scan.previous
+        if resync_offset and confirmed and not self.foreign:  # such a chain cannot be forged inside a client's value
             del self.found[found_before:]
             self.apart = False
         if last:
@@ -217,8 +226,8 @@ class Reading:
                 self.behind = self.hidden + scan.behind // LEAST_ENTRY + 1
         elif scan.end != CLEAN:
             self.hidden = _UNKNOWN
-        if not last and scan.end in (TORN, CUT) and len(self.damage) == faults:
-            self.fault(segment.path, scan.at, "cut", "the file ends within a record")
+        if not last and scan.end in (TORN, CUT) and len(self.damage) == damage_before:
+            self.fault(segment.path, scan.at, "cut", "the file ends in the middle of a record")
 
     def unsound(self, record: Record) -> None:
         index = None
@@ -228,14 +237,14 @@ class Reading:
             self.position = self.entry_at = index
             self.damaged.append(index)
         kind = KINDS.get(record.type, f"type {record.type}")
-        self.fault(record.path, record.offset, "checksum", f"the checksum of this {kind} record is wrong", index)
+        self.fault(record.path, record.offset, "checksum", f"the {kind} record has an invalid checksum", index)
 
     def next_index(self, record: Record) -> int:
-        """The index that a damaged entry must have had: the next one, when there was one before."""
+        """Infer the index of a damaged entry from the previous entry, or else from its own header or the segment name."""
         if self.position:
             return self.position + 1
-        head = entry_head(record.data)
-        return head[1] if head and head[1] <= self.first_index + MAX_JUMP else self.first_index
+        header = entry_head(record.data)
+        return header[1] if header and header[1] <= self.first_index + MAX_JUMP else self.first_index
 
     def take(self, record: Record) -> None:
         try:
@@ -247,15 +256,20 @@ class Reading:
             elif kind == METADATA:
                 ids = messages.decode_wal_metadata(record.data)
                 if messages.encode_wal_metadata(*ids) != record.data:
-                    raise WireError("not the metadata of a WAL")
+                    raise WireError("invalid WAL metadata")
                 if self.ids not in ((0, 0), ids):
-                    self.fault(record.path, record.offset, "identity", "it is of another member or cluster")
+                    self.fault(
+                        record.path,
+                        record.offset,
+                        "identity",
+                        "the WAL segment belongs to a different member or cluster",
+                    )
                 else:
                     self.ids = ids
             elif kind == SNAPSHOT:
                 self.mark(messages.decode_snapshot_mark(record.data))
         except WireError as err:
-            self.fault(record.path, record.offset, "record", f"cannot be decoded: {err}")
+            self.fault(record.path, record.offset, "record", f"the record cannot be decoded: {err}")
 
     def state(self, data: bytes) -> None:
         state = messages.decode_hard_state(data)
@@ -264,16 +278,16 @@ class Reading:
         self.committed = self.committed if self.hidden else state.commit
 
     def mark(self, mark: SnapshotMark) -> None:
-        """A snapshot of this log, or one that the leader sent, which the log goes on from."""
+        """Process a snapshot record. If the snapshot came from the leader, the log continues from its index."""
         self.marks.append(mark)
-        held = self.term_before(mark.index)
+        local_term = self.term_before(mark.index)
         overtaken = any(first < mark.index <= last for first, last in self.overtaken)
-        if held == mark.term and not self.start and not overtaken:
+        if local_term == mark.term and not self.start and not overtaken:
             self.known_commit = max(self.known_commit, mark.index)
         ahead = mark.index - self.entry_at
         if ahead > 0 and not (self.hidden and ahead <= self.hidden):
             self.damaged = []
-        elif held is None or held == mark.term:
+        elif local_term is None or local_term == mark.term:
             return
         elif self.runs[-1][1] > mark.index:
             self.overtaken.append((mark.index, self.runs[-1][1]))
@@ -281,30 +295,30 @@ class Reading:
         self.jumps.append(mark.index)
 
     def term_before(self, index: int) -> Optional[int]:
-        """The term of the entry at an index, ``None`` where it is not here."""
+        """Return the term of the entry read at ``index``, or None if there is none."""
         position = bisect_right(self.runs, [index, _UNKNOWN]) - 1
         return self.runs[position][2] if position >= 0 and index <= self.runs[position][1] else None
 
     def entry(self, record: Record) -> None:
         data = record.data
-        head = entry_head(data)
-        if head is None:
-            raise WireError("not a log entry")
-        kind, index, term, payload = head
+        header = entry_head(data)
+        if header is None:
+            raise WireError("invalid raft entry")
+        kind, index, term, payload = header
         if not term:
-            raise WireError("an entry without a term")
+            raise WireError("the entry has no term")
         if kind and payload == len(data):
-            raise WireError("a configuration change without data")
+            raise WireError("the configuration change entry has no data")
         if index <= self.start:
             self.position = self.entry_at = index
             return
-        runs = self.runs
-        if not (runs and runs[-1][1] == index - 1 and runs[-1][2] == term and not self.hidden):
+        ranges = self.runs
+        if not (ranges and ranges[-1][1] == index - 1 and ranges[-1][2] == term and not self.hidden):
             self.place(index, term)
         elif index <= self.known_commit:
             raise WireError(_committed(index, self.known_commit))
         else:
-            runs[-1][1] = index
+            ranges[-1][1] = index
         self.position = self.entry_at = index
         if self.apart or self.foreign:
             if self.found and self.found[-1][1] == index - 1:
@@ -323,34 +337,37 @@ class Reading:
                 self.conf_changes.append(entry)
 
     def place(self, index: int, term: int) -> None:
-        """Put an entry where it belongs: it does not simply follow the last one. Raises WireError where it cannot be there."""
-        runs = self.runs
+        """Insert an entry that follows a gap, damage or a term change, or that overwrites earlier entries.
+
+        Raises WireError if its index or term is impossible at this position.
+        """
+        ranges = self.runs
         if index <= self.known_commit:
             raise WireError(_committed(index, self.known_commit))
-        if not self.hidden and self.position and index > max(self.position, runs[-1][1] if runs else 0) + MAX_JUMP:
-            raise WireError(f"an entry {index} of term {term} cannot follow here")
+        if not self.hidden and self.position and index > max(self.position, ranges[-1][1] if ranges else 0) + MAX_JUMP:
+            raise WireError(f"entry {index} (term {term}) is too far ahead of the previous entry")
         if self.hidden and (self.term_before(self.committed) or 0) > term:
-            raise WireError(f"an entry {index} of term {term} cannot follow here")
-        if runs and index <= runs[-1][1]:
+            raise WireError(f"entry {index} has term {term}, which is older than the term of a committed entry")
+        if ranges and index <= ranges[-1][1]:
             self.truncate(index)
-        if self.hidden and runs and runs[-1][2] != term:
-            # A new leader's first entries may be among what is damaged, and may have replaced some of these: they do
-            # not count as read. What was committed before is never replaced.
-            cut = max(index - self.hidden, self.committed + 1)
-            for first, _, held in reversed(runs):
-                if held <= term:
+        if self.hidden and ranges and ranges[-1][2] != term:
+            # The damaged region may hide a new leader's first entries, which may have replaced entries already read.
+            # Treat those as unreadable, except for committed entries, which are never replaced.
+            first_uncertain = max(index - self.hidden, self.committed + 1)
+            for first, _, local_term in reversed(ranges):
+                if local_term <= term:
                     break
-                cut = min(cut, max(first, self.committed + 1))
-            self.truncate(cut)
+                first_uncertain = min(first_uncertain, max(first, self.committed + 1))
+            self.truncate(first_uncertain)
         self.note_lost(index)
         self.hidden, self.committed = 0, self.hard_state.commit if self.hard_state else 0
-        if runs and runs[-1][1] == index - 1 and runs[-1][2] == term:
-            runs[-1][1] = index
+        if ranges and ranges[-1][1] == index - 1 and ranges[-1][2] == term:
+            ranges[-1][1] = index
         else:
-            runs.append([index, index, term])
+            ranges.append([index, index, term])
 
     def note_lost(self, index: int) -> None:
-        """What must have been there before an entry, and is not. What a snapshot from the leader overtook was never here."""
+        """Record the entries that are missing before ``index``, except those skipped by a snapshot from the leader."""
         if self.runs:
             first = self.runs[-1][1] + 1
         elif self.damaged:
@@ -365,13 +382,17 @@ class Reading:
         self.damaged = []
 
     def truncate(self, index: int) -> None:
-        """A new leader's entry replaces everything from its index on."""
-        for runs in (self.runs, self.lost, self.found):
-            while runs and runs[-1][0] >= index:
-                runs.pop()
-            if runs:
-                runs[-1][1] = min(runs[-1][1], index - 1)
-        self.overtaken = [(mark, min(last, index - 1)) for mark, last in self.overtaken if mark + 1 < index]
+        """Discard everything at and after ``index``, as raft does when a new leader overwrites entries."""
+        for ranges in (self.runs, self.lost, self.found):
+            while ranges and ranges[-1][0] >= index:
+                ranges.pop()
+            if ranges:
+                ranges[-1][1] = min(ranges[-1][1], index - 1)
+        self.overtaken = [
+            (snapshot_index, min(last, index - 1))
+            for snapshot_index, last in self.overtaken
+            if snapshot_index + 1 < index
+        ]
         for indexes in (self.damaged, self.unchecked):
             while indexes and indexes[-1] >= index:
                 indexes.pop()
@@ -383,17 +404,17 @@ class Reading:
             self.hashes.truncate(index)
 
     def superseded(self) -> Indexes:
-        """Entries behind the mark of a snapshot that took the place of a log which contradicts it."""
+        """Return the entries that remain after the index of a conflicting snapshot from the leader."""
         commit = self.hard_state.commit if self.hard_state else 0
-        runs: List[Tuple[int, int]] = []
-        for mark, last in self.overtaken:
-            if mark <= commit and not (runs and runs[-1][1] >= last):
-                runs.append((max(mark, runs[-1][1] if runs else 0) + 1, last))
-        return Indexes(runs)
+        ranges: List[Tuple[int, int]] = []
+        for snapshot_index, last in self.overtaken:
+            if snapshot_index <= commit and not (ranges and ranges[-1][1] >= last):
+                ranges.append((max(snapshot_index, ranges[-1][1] if ranges else 0) + 1, last))
+        return Indexes(ranges)
 
     def log(self, segments: Tuple[Segment, ...], read_from: int) -> Log:
         last = self.runs[-1][1] if self.runs else 0
-        lost = [(first, to) for first, to in self.lost]
+        lost = [(first, end) for first, end in self.lost]
         for index in self.damaged:
             if index > last and lost and lost[-1][1] == index - 1:
                 lost[-1] = (lost[-1][0], index)
@@ -407,14 +428,14 @@ class Reading:
             cluster_id=self.ids[1],
             hard_state=self.hard_state,
             marks=tuple(self.marks),
-            runs=tuple(TermRange(*run) for run in self.runs),
+            runs=tuple(TermRange(*term_range) for term_range in self.runs),
             entries=self.entries,
             conf_changes=tuple(self.conf_changes),
             unreadable=Indexes(lost),
             damage=tuple(self.damage),
             end=self.end,
             hashes=self.hashes,
-            found=Indexes((first, to) for first, to in self.found),
+            found=Indexes((first, end) for first, end in self.found),
             unchecked=Indexes((index, index) for index in self.unchecked),
             superseded=self.superseded(),
             growing=self.growing,
@@ -424,4 +445,4 @@ class Reading:
 
 
 def _committed(index: int, commit: int) -> str:
-    return f"an entry {index} cannot come behind commit index {commit}"
+    return f"entry {index} appears after the commit index had already reached {commit}"

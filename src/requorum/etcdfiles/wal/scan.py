@@ -1,10 +1,10 @@
-"""A WAL file frame by frame: every record that is there, sound or not, and how the file ends.
+"""Scan a WAL segment frame by frame, including damaged records, and determine how the file ends.
 
-A frame is a length field (u64 LE: low 56 bits the record's bytes, bits 56-58 padding when the top bit is set), a
-walpb.Record, and padding to 8 bytes. Each record stores the CRC-32C that runs over the data of all records before it
-and its own, so any record can be checked from the stored value of the one before, and one damaged record does not hide
-the rest. (wal/decoder.go, wal/encoder.go.) Where damage hides where the next record begins,
-:mod:`requorum.etcdfiles.wal.chain` looks for it.
+A frame has a length field, a walpb.Record, and padding to a multiple of 8 bytes (wal/decoder.go, wal/encoder.go). The
+length field is a little-endian u64 with the record size in the low 56 bits. If the top bit is set, bits 56-58 give the
+padding. Each record stores a running CRC-32C of all data so far, so it can be verified from the previous record's
+stored CRC, and one damaged record does not invalidate the rest. If damage hides the start of the next record,
+:mod:`requorum.etcdfiles.wal.chain` searches for it.
 """
 
 import os
@@ -34,24 +34,25 @@ __all__ = [
 ]
 KINDS = {METADATA: "metadata", ENTRY: "entry", STATE: "state", CRC: "crc", SNAPSHOT: "snapshot"}
 SECTOR = 512
-"""The unit in which a torn write leaves zeroes (decoder.go, isTornEntry)."""
+"""The disk sector size. A torn write leaves whole sectors of zeros (decoder.go, isTornEntry)."""
 _CHUNK = 1 << 20
 _ZEROES = bytes(_CHUNK)
 _LENGTH = (1 << 56) - 1
 _WAIT, _WAITS, _SAME = 0.02, 50, 5
-"""A record that is being written is looked at again so often, after so many seconds; given up when nothing changes."""
+"""Polling limits for a record that etcd is writing: seconds between reads, total reads, and reads without a change."""
 
 _JUST_NOW = 10.0
-"""Seconds: no record takes longer to be written to its end."""
+"""The maximum time, in seconds, that etcd is assumed to need to finish writing a record."""
 
 CLEAN, TORN, CUT, BROKEN = "clean", "torn", "cut", "broken"
-OF_ETCD_2 = "its records are not aligned to 8 bytes: etcd 2 wrote it. requorum reads what etcd 3.4 and later write"
+OF_ETCD_2 = "the WAL was written by etcd 2 (its records are not 8-byte aligned); requorum supports etcd 3.4 and later"
 
 
 class Record(NamedTuple):
-    """One record that is there; ``sound`` says whether its checksum holds.
+    """A WAL record. ``sound`` is True if its CRC is valid.
 
-    ``checked`` is False for the first one behind damage: its data cannot be checked, only that what follows goes on from it.
+    ``checked`` is False for the first record after damage. Its data cannot be verified, only its link to the next
+    record.
     """
 
     path: str
@@ -65,13 +66,12 @@ class Record(NamedTuple):
 
 
 class Scan:
-    """One segment's records, sound or not; goes on behind damage. Read in chunks, front to back.
+    """A sequential scan of one segment's records that continues past damage.
 
-    ``behind``: where the end is broken, so many bytes lie from there on to the last that is not zero; ``None`` where it is not
-    known how many there were.
-
-    ``live``: etcd may be writing it, so what looks half-written at its end is no damage: the scan ends before it, and
-    ``growing`` is set. The same goes for a file that changes while it is read.
+    - ``previous``, ``following``: the previous record's CRC and the next segment's initial CRC, if known.
+    - ``behind``: the size of a broken tail in bytes, up to its last nonzero byte, or None if unknown.
+    - ``live``: whether etcd may be writing the file. It is also set if the file changes during the scan. A partly
+      written last record is then not damage: the scan stops before it and sets ``growing``.
     """
 
     def __init__(self, path: str, previous: Optional[int], following: Optional[int], *, live: bool = False) -> None:
@@ -111,20 +111,20 @@ class Scan:
             os.close(fd)
 
     def tell_unreadable(self) -> None:
-        """Name what the disk does not give back before what follows from it."""
-        found: List[List[int]] = []
+        """Report the unreadable blocks at the front of the damage list, ahead of the errors that they caused."""
+        ranges: List[List[int]] = []
         for block in sorted(self.bad.starts):
-            if found and found[-1][1] == block:
-                found[-1][1] += BLOCK
+            if ranges and ranges[-1][1] == block:
+                ranges[-1][1] += BLOCK
             else:
-                found.append([block, block + BLOCK])
+                ranges.append([block, block + BLOCK])
         self.damage[:0] = [
-            Damage(self.path, begin, "unreadable", f"the disk does not give back {end - begin} bytes")
-            for begin, end in found
+            Damage(self.path, begin, "unreadable", f"{end - begin} bytes cannot be read from the disk")
+            for begin, end in ranges
         ]
 
     def bytes_at(self, offset: int, size: int) -> bytes:
-        """``size`` bytes at ``offset`` (fewer at the end of the file), through one chunk that moves forward."""
+        """Read ``size`` bytes at ``offset`` through a read-ahead buffer, or fewer at the end of the file."""
         start = offset - self.base
         if start < 0 or start + size > len(self.chunk):
             self.base, start = offset, 0
@@ -133,7 +133,7 @@ class Scan:
         return self.chunk[start : start + size]
 
     def stated(self, offset: int) -> Tuple[int, int]:
-        """(bytes, padding) as the length field at ``offset`` says (wal/decoder.go, decodeFrameSize)."""
+        """Decode the length field at ``offset`` into (record size, padding), like decodeFrameSize in wal/decoder.go."""
         value = int.from_bytes(self.bytes_at(offset, 8), "little")
         return value & _LENGTH, (value >> 56) & 7 if value >> 63 else 0
 
@@ -146,7 +146,7 @@ class Scan:
             raise EtcdFileError(self.path, OF_ETCD_2)
         while self.at + 8 <= self.size:
             if self.left < 0:
-                self.end_here(BROKEN, self.at, "frames", "too much of it looks like damaged records to tell which are")
+                self.end_here(BROKEN, self.at, "frames", "the segment has too many damaged WAL records to analyze")
                 return
             record = self.quick() or self.frame(self.at)
             if record is None or not record.sound:
@@ -155,28 +155,28 @@ class Scan:
                 if self.settle():
                     continue
             if record is None:
-                found = self.resync(self.at)
-                if found is None:
+                next_record = self.resync(self.at)
+                if next_record is None:
                     self.broken_end()
                     return
-                if found.offset > self.at:
-                    self.fault(self.at, "frames", f"{found.offset - self.at} bytes here are no WAL records")
-                record = found
+                if next_record.offset > self.at:
+                    self.fault(self.at, "frames", f"{next_record.offset - self.at} bytes are not valid WAL records")
+                record = next_record
             elif not record.sound and (self.torn(record) or (self.being_written() and self.only_zeroes(record.end))):
-                self.end_here(TORN, record.offset, "torn", "the last record was only half written")
+                self.end_here(TORN, record.offset, "torn", "the last record was only partly written")
                 return
             if record.type == CRC and record.offset != 0 and self.previous not in (None, record.crc):
-                self.fault(record.offset, "chain", "a checksum mark does not fit")
+                self.fault(record.offset, "chain", "a CRC record does not match the preceding records")
             if record.sound and record.type == ENTRY:
                 self.last_entry = record.data
             yield record
             self.at = record.end
             self.previous = record.crc if record.type or record.sound else None
         if self.at > self.size or self.bytes_at(self.at, 8).strip(b"\0"):
-            self.end_here(CUT, min(self.at, self.size), "cut", "the file ends within a frame")
+            self.end_here(CUT, min(self.at, self.size), "cut", "the file ends in the middle of a WAL frame")
 
     def end_here(self, end: str, offset: int, kind: str, detail: str) -> None:
-        """What lies at ``offset`` is not whole: a record that is being written, or damage that is named."""
+        """End the scan at an incomplete record, and report it as damage unless etcd is still writing the file."""
         if self.being_written():
             self.growing = True
             return
@@ -184,38 +184,40 @@ class Scan:
         self.fault(offset, kind, detail)
 
     def being_written(self) -> bool:
-        """Whether what is not whole at the end may become so: etcd runs, and wrote the file just now."""
+        """Return whether etcd is running and modified the file so recently that a write may still be in progress."""
         return self.live and time.time() - os.fstat(self.fd).st_mtime < _JUST_NOW
 
     def settle(self) -> bool:
-        """Whether to look again at what begins here: etcd may just be writing it. Says so once for each place, after waiting
-        until it is whole or does not change any more."""
+        """Wait for etcd to finish writing the current record, and return whether to read it again.
+
+        The wait ends when the record is complete or stops changing. It happens only once per offset.
+        """
         if not self.live and _stamp(self.fd) == self.stamp:
             return False
         self.live = True
         if self.settled == self.at:
             return False
-        same, before = 0, b""
+        unchanged, previous_chunk = 0, b""
         for _ in range(_WAITS):
             self.base, self.chunk, self.size = 0, b"", _stamp(self.fd)[0]
             if self.at + 8 > self.size or self.quick() is not None or self.only_zeroes(self.at):
                 return True
-            same = same + 1 if before == self.chunk else 0
-            if same == _SAME:
+            unchanged = unchanged + 1 if previous_chunk == self.chunk else 0
+            if unchanged == _SAME:
                 break
-            before = self.chunk
+            previous_chunk = self.chunk
             time.sleep(_WAIT)
         self.settled, self.chains = self.at, None
         return True
 
     def quick(self) -> Optional[Record]:
-        """The record at the current place, where it is framed just as etcd frames it and its checksum holds."""
-        at = self.at
-        start = at - self.base
+        """Parse the current record on the fast path. Return None unless it has etcd's usual framing and a valid CRC."""
+        offset = self.at
+        start = offset - self.base
         chunk = self.chunk
         if start < 0 or start + 32 > len(chunk):
-            self.bytes_at(at, 32)
-            start, chunk = at - self.base, self.chunk
+            self.bytes_at(offset, 32)
+            start, chunk = offset - self.base, self.chunk
         try:
             length = chunk[start] | chunk[start + 1] << 8 | chunk[start + 2] << 16 | chunk[start + 3] << 24
             if chunk[start + 8] != 0x08 or chunk[start + 10] != 0x10 or chunk[start + 16] != 0x1A:
@@ -240,9 +242,9 @@ class Scan:
         if chunk[start + 4 : start + 8] != (_PADDED[padded]):
             return None
         if pos + size > len(chunk):
-            if at + 8 + length > self.size:
+            if offset + 8 + length > self.size:
                 return None
-            body = self.bytes_at(at, 8 + length)
+            body = self.bytes_at(offset, 8 + length)
             if len(body) != 8 + length:
                 return None
             data = body[pos - start :]
@@ -250,12 +252,13 @@ class Scan:
             data = chunk[pos : pos + size]
         if crc32c(data, self.previous) != crc:
             return None
-        return Record(self.path, at, at + 8 + length + padded, kind, crc, data, True)
+        return Record(self.path, offset, offset + 8 + length + padded, kind, crc, data, True)
 
     def frame(self, offset: int) -> Optional[Record]:
-        """The record framed at ``offset``; ``None`` when there is none that can be made out.
+        """Parse the frame at ``offset``, tolerating damage. Return None if no record is recognizable.
 
-        A record tells its own length, so a wrong length field does not hide one whose checksum holds.
+        A record also encodes its own length, so one with a valid CRC is found even if the frame's length field is
+        wrong.
         """
         stated, pad = self.stated(offset)
         fits = 0 < stated <= self.size - offset - 8
@@ -266,57 +269,59 @@ class Scan:
         if parsed is None:
             return self.of_no_type(offset, stated_end) if fits else None
         kind, crc, data, length = parsed
-        own_end = _round_up(offset + 8 + length)
-        agree = stated == length and pad == own_end - offset - 8 - length
+        record_end = _round_up(offset + 8 + length)
+        lengths_agree = stated == length and pad == record_end - offset - 8 - length
         if kind == CRC:
             sound = not data
         elif self.previous is None:
             return None
         else:
-            right = crc32c(data, self.previous)
-            sound = right == crc
-            if not sound and self.follower_agrees(own_end, right):
-                # The stored checksum itself is what was hit: the next record proves this one.
-                self.fault(offset, "stored checksum", "the stored checksum is wrong, the record is whole")
-                crc, sound = right, True
+            computed = crc32c(data, self.previous)
+            sound = computed == crc
+            if not sound and self.follower_agrees(record_end, computed):
+                # The next record confirms this record's data, so only the stored CRC is damaged.
+                self.fault(offset, "stored checksum", "the record's stored checksum is wrong, but its data is intact")
+                crc, sound = computed, True
         if sound:
-            if not agree:
-                self.fault(offset, "length", "the length field is wrong, the record is whole")
-            return Record(self.path, offset, own_end, kind, crc, data, True)
-        if agree or self.follower_agrees(own_end, crc):
-            return Record(self.path, offset, own_end, kind, crc, data, False)
+            if not lengths_agree:
+                self.fault(offset, "length", "the record's length field is wrong, but its data is intact")
+            return Record(self.path, offset, record_end, kind, crc, data, True)
+        if lengths_agree or self.follower_agrees(record_end, crc):
+            return Record(self.path, offset, record_end, kind, crc, data, False)
         if fits and self.follower_agrees(stated_end, crc):
             return Record(self.path, offset, stated_end, kind, crc, data, False)
         return None
 
     def of_no_type(self, offset: int, end: int) -> Optional[Record]:
-        """What a length field frames that is no record of a known type. The checksum does not cover the type: where it
-        holds all the same, the record is whole, and of type 0."""
+        """Parse a frame that has no known record type, and return it with type 0, or None if it is not a record.
+
+        The CRC does not cover the type, so a valid CRC means that the data is intact.
+        """
         parsed = self.record(offset + 8, any_type=True)
         if parsed is None or self.previous is None or crc32c(parsed[2], self.previous) != parsed[1]:
             record = self.resync(offset)
-            known = record is not None and record.offset == end
-            return Record(self.path, offset, end, 0, 0, b"", False) if known else None
-        self.fault(offset, "type", "the type is wrong, the record is whole")
+            confirmed = record is not None and record.offset == end
+            return Record(self.path, offset, end, 0, 0, b"", False) if confirmed else None
+        self.fault(offset, "type", "the record's type field is wrong, but its data is intact")
         return Record(self.path, offset, end, 0, parsed[1], parsed[2], True)
 
     def record(self, at: int, *, any_type: bool = False) -> Optional[Tuple[int, int, bytes, int]]:
-        """(type, crc, data, length) of the walpb.Record at ``at``, by its own fields; ``None`` when it is not one."""
-        head = self.bytes_at(at, 32)
+        """Parse a walpb.Record into (type, CRC, data, length), ignoring its frame. Return None if it is malformed."""
+        header = self.bytes_at(at, 32)
         try:
-            if len(head) < 4 or head[0] != 0x08:
+            if len(header) < 4 or header[0] != 0x08:
                 return None
-            kind, pos = protowire.read_varint(head, 1)
-            if not (any_type or METADATA <= kind <= SNAPSHOT) or head[pos] != 0x10:
+            kind, pos = protowire.read_varint(header, 1)
+            if not (any_type or METADATA <= kind <= SNAPSHOT) or header[pos] != 0x10:
                 return None
-            crc, pos = protowire.read_varint(head, pos + 1)
+            crc, pos = protowire.read_varint(header, pos + 1)
             if crc >> 32:
                 return None
-            if kind == CRC and (pos >= len(head) or head[pos] != 0x1A):
+            if kind == CRC and (pos >= len(header) or header[pos] != 0x1A):
                 return kind, crc, b"", pos
-            if head[pos] != 0x1A:
+            if header[pos] != 0x1A:
                 return None
-            length, pos = protowire.read_varint(head, pos + 1)
+            length, pos = protowire.read_varint(header, pos + 1)
         except (IndexError, WireError):
             return None
         if length > self.size - at - pos:
@@ -325,7 +330,7 @@ class Scan:
         return kind, crc, self.bytes_at(at + pos, length), pos + length
 
     def follower_agrees(self, offset: int, crc: int) -> bool:
-        """Whether what comes at ``offset``, here or in the next segment, continues a chain that stands at ``crc``."""
+        """Return whether the record at ``offset``, or the next segment if none follows, continues the chain from ``crc``."""
         parsed = self.record(offset + 8) if offset + 8 < self.size else None
         if parsed is None:
             return self.following == crc and (offset >= self.size or self.only_zeroes(offset))
@@ -333,36 +338,36 @@ class Scan:
         return stored == crc if kind == CRC else crc32c(data, crc) == stored
 
     def resync(self, offset: int) -> Optional[Record]:
-        """The first record from ``offset`` on that is known to be one (:class:`requorum.etcdfiles.wal.chain.Chains`)."""
-        head = entry_head(self.last_entry)
+        """Return the first record at or after ``offset`` that the CRC chain confirms, or None."""
+        header = entry_head(self.last_entry)
         record = None
         for _ in range(_SAME if self.live else 1):
             if self.chains is None:
                 self.chains = Chains(self.fd, self.size, offset, self.following, self.bad)
-            record = self.chains.next_from(offset, head[1] if head else 0)
+            record = self.chains.next_from(offset, header[1] if header else 0)
             if record is not None:
                 break
-            if self.live:  # the last record may have been half there just then
+            if self.live:  # etcd may have been in the middle of writing the last record
                 time.sleep(_WAIT)
                 self.chains, self.size = None, _stamp(self.fd)[0]
         if record is None:
             return None
-        at, end, kind, crc, data = record
-        return Record(self.path, at, end, kind, crc, data, True, False)
+        start, end, kind, crc, data = record
+        return Record(self.path, start, end, kind, crc, data, True, False)
 
     def torn(self, record: Record) -> bool:
-        """One half-written last record: a sector of it is all zeroes, and so is everything behind it."""
+        """Return whether a record is a torn write: one of its sectors is all zeros, and only zeros follow the record."""
         start = record.offset
         while start < record.end:
             stop = min(record.end, (start // SECTOR + 1) * SECTOR)
-            piece = self.bytes_at(start, stop - start)
-            if piece and not piece.strip(b"\0"):
+            sector = self.bytes_at(start, stop - start)
+            if sector and not sector.strip(b"\0"):
                 return self.only_zeroes(record.end)
             start = stop
         return False
 
     def only_zeroes(self, offset: int) -> bool:
-        """Whether nothing but zeroes follows; holes and preallocated space are stepped over unread."""
+        """Return whether the file has only zeros from ``offset`` on, without reading holes or preallocated space."""
         end = self.size if self.live or _stamp(self.fd) != self.stamp else min(self.size, self.filled)
         while offset < end:
             data = next_data(self.fd, offset)
@@ -378,44 +383,46 @@ class Scan:
         return True
 
     def data_end(self, offset: int) -> int:
-        """Where the last byte ends from ``offset`` on that is not zero."""
+        """Return the offset just past the file's last nonzero byte, or ``offset`` if only zeros follow it."""
         end = offset
         while offset < self.size:
             data = next_data(self.fd, offset)
             block = self.bytes_at(data, min(_CHUNK, self.size - data)) if data is not None else b""
             if data is None or not block:
                 break
-            if held := len(block.rstrip(b"\0")):
-                end = data + held
+            if length := len(block.rstrip(b"\0")):
+                end = data + length
             offset = data + len(block)
         return end
 
     def broken_end(self) -> None:
-        """Name what lies at the end, where no record can be made out any more. Of one that is half there, the length may be
-        all that was written: etcd cuts that off, too (wal/decoder.go, isTornEntry)."""
+        """Classify and report a tail in which no record is recognizable.
+
+        A torn record may consist of only its length field. etcd truncates that too (wal/decoder.go, isTornEntry).
+        """
         stated, _ = self.stated(self.at)
         frame = Record(self.path, self.at, _round_up(self.at + 8 + stated), 0, 0, b"", False)
         if 0 < stated <= self.size - self.at - 8 and self.torn(frame):
-            self.end_here(TORN, self.at, "torn", "the last record was only half written")
+            self.end_here(TORN, self.at, "torn", "the last record was only partly written")
             return
         if stated > self.size - self.at - 8 and self.bytes_at(self.at + 8, 1) in (b"\x08", b""):
-            self.end_here(CUT, self.at, "cut", "the file ends within this record")
+            self.end_here(CUT, self.at, "cut", "the file ends in the middle of a record")
             return
         why = self.chains.why if self.chains else ""
         self.behind = self.data_end(self.at) - self.at
-        self.end_here(BROKEN, self.at, "frames", why or "what follows is no WAL record")
+        self.end_here(BROKEN, self.at, "frames", why or "the rest of the file contains no valid WAL records")
 
 
 _PADDED = [b"\0\0\0\0"] + [bytes((0, 0, 0, 0x80 | pad)) for pad in range(1, 8)]
-"""The upper half of the length field of a record shorter than 4 GiB, by its padding."""
+"""The upper four bytes of the length field for a record under 4 GiB, indexed by the amount of padding."""
 
 
 def _stamp(fd: int) -> Tuple[int, int]:
-    """(size, time of change) of an open file."""
+    """Return the size and modification time of an open file."""
     info = os.fstat(fd)
     return info.st_size, info.st_mtime_ns
 
 
 def _round_up(offset: int) -> int:
-    """Frames begin at multiples of 8."""
+    """Round ``offset`` up to the next frame boundary, a multiple of 8."""
     return (offset + 7) // 8 * 8

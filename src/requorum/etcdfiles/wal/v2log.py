@@ -1,4 +1,4 @@
-"""Logs of etcd 2: the files are named and framed as those of etcd 3, but what they hold are requests of the v2 API."""
+"""Recognize a WAL from etcd 2, which has the same file names and framing as etcd 3 but contains v2 API requests."""
 
 from typing import Iterable
 
@@ -8,13 +8,13 @@ from requorum.etcdfiles.protowire import WireError
 
 METHODS = (b"POST", b"PUT", b"DELETE", b"GET", b"QGET", b"SYNC")
 OWN = b"/0/"
-"""etcd 3.4 and 3.5 keep what they know of members and of the cluster's version below this path of the v2 store."""
-WHAT = "a log of etcd 2: it holds nothing but requests of the v2 API, and there is no db. This tool recovers v3 data"
+"""The v2 store path under which etcd 3.4 and 3.5 keep the membership and the cluster version."""
+WHAT = "the WAL is from etcd 2 (it has only v2 API requests, and no db exists); requorum recovers only v3 data"
 
 
 def is_all_there_is(entries: Iterable[Entry]) -> bool:
-    """Whether the normal entries are requests of the v2 API (etcdserverpb.Request), some of a client's or of etcd 2's own."""
-    clients = False
+    """Return whether all normal entries are v2 requests (etcdserverpb.Request), and at least one is not cluster metadata."""
+    has_v2_data = False
     for entry in entries:
         if entry.type != messages.ENTRY_NORMAL or not entry.data:
             continue
@@ -29,5 +29,5 @@ def is_all_there_is(entries: Iterable[Entry]) -> bool:
             return False
         if method not in METHODS:
             return False
-        clients = clients or not path.startswith(OWN)
-    return clients
+        has_v2_data = has_v2_data or not path.startswith(OWN)
+    return has_v2_data

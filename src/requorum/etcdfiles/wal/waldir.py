@@ -1,11 +1,11 @@
-"""etcd's write-ahead log, read record by record, past damage.
+"""Read a WAL directory record by record, continuing past damage.
 
-A segment is named ``%016x-%016x.wal``: sequence number, first index it may hold. Each begins with a checksum mark, the
-member's identity and the last hard state, so every one can be read alone; how records lie in it is in
-:mod:`requorum.etcdfiles.wal.scan`, what they come to in :mod:`requorum.etcdfiles.wal.reading`.
+A segment is named ``%016x-%016x.wal`` (sequence number, first index it can contain). It starts with a CRC record, the
+member's ids and the last hard state, so it can be read on its own. :mod:`requorum.etcdfiles.wal.scan` parses the
+records, and :mod:`requorum.etcdfiles.wal.reading` reconstructs the raft log from them.
 
-etcd's own reader stops at the first fault, and in write mode zeroes what lies behind. This one goes on, and says what
-it found: the entries that are whole, each damaged place, and how the log ends.
+etcd's own reader stops at the first error and, in write mode, zeroes the rest of the file. This reader continues, and
+reports the intact entries, each damaged location, and how the WAL ends.
 """
 
 import contextlib
@@ -39,14 +39,16 @@ __all__ = [
 
 SEGMENT_NAME = re.compile(r"^([0-9a-f]{16})-([0-9a-f]{16})\.wal$")
 BEGINNING = 512
-"""The first hard state of a log, and what it begins with, are among so many records."""
+"""The number of records at the start of a WAL to search for its first hard state and its bootstrap entries."""
 _BROKEN_NAME = re.compile(r"^([0-9a-f]{16})-([0-9a-f]{16})\.wal\.broken")
 _TRIES = 3
 
 
 def segments_of(wal_dir: str) -> List[Segment]:
-    """The segments of a WAL dir in order; other files (``.tmp``, ``.broken``) are left alone. Where the path of one of
-    :func:`broken_copies` is given in place of the dir, those of the log as it was before etcd cut that segment."""
+    """Return the segments in a WAL directory in order, ignoring ``.tmp``, ``.broken`` and other files.
+
+    If ``wal_dir`` is the path of a ``.wal.broken`` file, return the segments as they were before etcd's repair.
+    """
     if is_broken_copy(wal_dir):
         return _before_the_cut(segments_of(os.path.dirname(wal_dir)), wal_dir)
     try:
@@ -62,12 +64,12 @@ def segments_of(wal_dir: str) -> List[Segment]:
 
 
 def is_broken_copy(path: str) -> bool:
-    """Whether a path is one of :func:`broken_copies`, by its name."""
+    """Return whether ``path`` is named like the ``.wal.broken`` copy that etcd saves before it repairs a segment."""
     return bool(_BROKEN_NAME.match(os.path.basename(path)))
 
 
 def broken_copies(wal_dir: str) -> List[str]:
-    """The copies that etcd kept of last segments before it cut them (wal/repair.go), oldest segment first."""
+    """Return the ``.wal.broken`` copies that etcd saved before truncating segments (wal/repair.go), oldest first."""
     try:
         names = os.listdir(wal_dir)
     except OSError as err:
@@ -85,26 +87,27 @@ def read_log(
     with_broken: str = "",
     start: int = 0,
 ) -> Log:
-    """Read a WAL from the segment that holds ``from_index`` on; keep the bodies of entries above ``keep_after``.
+    """Read a WAL, starting with the segment that contains ``from_index``.
 
-    With a ``key`` (up to 64 bytes) every whole entry is hashed under it (:mod:`requorum.etcdfiles.wal.hashes`). ``live``: a
-    running etcd may be writing it, so a half-written end is no damage. ``with_broken``: one of :func:`broken_copies`; the
-    log is read as it was before etcd cut that segment: the copy in its place, and none that were begun since. ``start``: the
-    index of the snapshot that etcd would start from; entries up to it are passed over as etcd does. Then they do not even
-    replace what came behind them before: etcd brings such entries back.
+    - ``keep_after``: keep the payloads of the entries after this index.
+    - ``key``: hash every intact entry with this key of up to 64 bytes (:mod:`requorum.etcdfiles.wal.hashes`).
+    - ``live``: etcd may be writing the WAL, so a partly written last record is not damage.
+    - ``with_broken``: read this ``.wal.broken`` copy instead of the repaired segment, and ignore later segments.
+    - ``start``: the index of the snapshot that etcd would start from. As in etcd, entries up to it are skipped and do
+      not truncate the log, so entries that they once overwrote can reappear.
 
-    Raises EtcdFileError when the folder cannot be listed, holds no segment, or a segment cannot be read.
+    Raises EtcdFileError if the directory cannot be listed or has no segments, or if a segment cannot be read.
     """
-    for tried in range(_TRIES if live else 1):
+    for attempt in range(_TRIES if live else 1):
         segments = _before_the_cut(segments_of(wal_dir), with_broken)
         if not segments:
-            raise EtcdFileError(wal_dir, "no WAL file in it", "absent")
+            raise EtcdFileError(wal_dir, "the directory contains no WAL files", "absent")
         try:
-            reading = Reading(wal_dir, max(keep_after, start), EntryHashes(key) if key else None, start)
-            return _read(wal_dir, segments, reading, from_index, live)
+            reader = Reading(wal_dir, max(keep_after, start), EntryHashes(key) if key else None, start)
+            return _read(wal_dir, segments, reader, from_index, live)
         except EtcdFileError:
-            # etcd removes old segments as it goes
-            if tried + 1 == _TRIES or not live or all(os.path.exists(segment.path) for segment in segments):
+            # A running etcd purges old segments, so retry if one has disappeared.
+            if attempt + 1 == _TRIES or not live or all(os.path.exists(segment.path) for segment in segments):
                 raise
     raise AssertionError
 
@@ -114,29 +117,32 @@ def _before_the_cut(segments: List[Segment], broken: str) -> List[Segment]:
     if not broken:
         return segments
     if match is None:
-        raise EtcdFileError(broken, "not named as etcd names a segment that it set aside")
+        raise EtcdFileError(broken, "the file name does not match etcd's SEQUENCE-INDEX.wal.broken format")
     copy = Segment(broken, int(match.group(1), 16), int(match.group(2), 16))
     return [*(segment for segment in segments if segment.seq < copy.seq), copy]
 
 
-def _read(wal_dir: str, segments: List[Segment], reading: Reading, from_index: int, live: bool) -> Log:
+def _read(wal_dir: str, segments: List[Segment], reader: Reading, from_index: int, live: bool) -> Log:
     first = 0
     for number, segment in enumerate(segments):
         if segment.first_index <= from_index:
             first = number
     for number, segment in enumerate(segments[first:], first):
-        before = segments[number - 1] if number > first else None
-        if before is not None and segment.seq != before.seq + 1:
-            reading.missing(segment, before.seq + 1)
+        previous = segments[number - 1] if number > first else None
+        if previous is not None and segment.seq != previous.seq + 1:
+            reader.missing(segment, previous.seq + 1)
         following = segments[number + 1] if number + 1 < len(segments) else None
         seed = _seed_of(following) if following else None
-        reading.segment(segment, seed, last=following is None, live=live and following is None)
-    return reading.log(tuple(segments), segments[first].first_index)
+        reader.segment(segment, seed, last=following is None, live=live and following is None)
+    return reader.log(tuple(segments), segments[first].first_index)
 
 
 def restored_at(log: Log) -> Optional[int]:
-    """The index of the snapshot that a restore wrote behind the members' entries (etcdutl's makeWALAndSnap); 0 where the log
-    begins with an empty store; ``None`` where its beginning is gone or damaged, or was sent by a leader."""
+    """Return the index of the snapshot record that a restore wrote at the start of a WAL (etcdutl, makeWALAndSnap).
+
+    Return 0 if the WAL starts with an empty store. Return None if its start is missing or damaged, or is a snapshot
+    from the leader.
+    """
     if log.segments[0].seq:
         return None
     last = 0
@@ -152,16 +158,16 @@ def restored_at(log: Log) -> Optional[int]:
                 if entry.type == messages.ENTRY_NORMAL:
                     return 0
             elif record.type == SNAPSHOT:
-                mark = messages.decode_snapshot_mark(record.data).index
-                if mark:
-                    return mark if mark == last else None
+                snapshot_index = messages.decode_snapshot_mark(record.data).index
+                if snapshot_index:
+                    return snapshot_index if snapshot_index == last else None
     except (EtcdFileError, WireError):
         return None
     return 0 if last else None
 
 
 def records_of(wal_dir: str) -> Iterator[Record]:
-    """Every record of a WAL as it lies there, sound or not."""
+    """Yield every record of a WAL in file order, including damaged ones."""
     previous: Optional[int] = None
     for segment in segments_of(wal_dir):
         scan = Scan(segment.path, previous, None)
@@ -170,7 +176,7 @@ def records_of(wal_dir: str) -> Iterator[Record]:
 
 
 def entries_of(log: Log) -> Iterator[messages.Entry]:
-    """Every entry that is still in force in a log, read again; raises EtcdFileError."""
+    """Reread a WAL from disk and yield the entries that were not overwritten. Raises EtcdFileError."""
     for record in records_of(log.wal_dir):
         if record.type == ENTRY and record.sound:
             with contextlib.suppress(WireError):
@@ -180,22 +186,22 @@ def entries_of(log: Log) -> Iterator[messages.Entry]:
 
 
 def entry_index(data: bytes) -> int:
-    """The raft index in the data of an entry record; 0 when it has none."""
-    head = entry_head(data)
-    return head[1] if head else 0
+    """Return the raft index of an encoded entry, or 0 if the data is not an entry."""
+    header = entry_head(data)
+    return header[1] if header else 0
 
 
 def read_segment(path: str) -> Log:
-    """Read one WAL file by itself, also one that etcd set aside; raises EtcdFileError when it cannot be read."""
+    """Read a single WAL segment or ``.wal.broken`` copy. Raises EtcdFileError if it cannot be read."""
     match = SEGMENT_NAME.match(os.path.basename(path)) or _BROKEN_NAME.match(os.path.basename(path))
     segment = Segment(path, int(match.group(1), 16), int(match.group(2), 16)) if match else Segment(path, 0, 0)
-    reading = Reading(os.path.dirname(path), keep_after=1 << 62)
-    reading.segment(segment, None, last=True, live=False)
-    return reading.log((segment,), segment.first_index)
+    reader = Reading(os.path.dirname(path), keep_after=1 << 62)
+    reader.segment(segment, None, last=True, live=False)
+    return reader.log((segment,), segment.first_index)
 
 
 def _seed_of(segment: Segment) -> Optional[int]:
-    """The checksum that a segment says the one before it ended with."""
+    """Return a segment's initial CRC, which should equal the previous segment's last CRC, or None if it is unreadable."""
     try:
         first = next(Scan(segment.path, None, None).records(), None)
     except EtcdFileError:

@@ -1,4 +1,4 @@
-"""A WAL written anew, for the workbench: never into a folder that already holds one."""
+"""Write a new WAL for a temporary etcd. An existing WAL directory is never modified."""
 
 import os
 import struct
@@ -18,7 +18,7 @@ class _Writer:
         self.crc = 0
 
     def record(self, kind: int, data: bytes) -> None:
-        """One frame, padded to 8 bytes; the checksum runs on (wal/encoder.go)."""
+        """Write one frame, padded to a multiple of 8 bytes, and update the running CRC (wal/encoder.go)."""
         body = protowire.int_field(1, kind)
         if kind == CRC:
             body += protowire.int_field(2, self.crc)
@@ -39,7 +39,7 @@ def write_wal(
     entries: Iterable[Entry],
     state: HardState,
 ) -> str:
-    """Write one segment that holds everything, fsync it, and return its path. ``wal_dir`` must not exist yet."""
+    """Write and fsync a single-segment WAL, and return the segment's path. ``wal_dir`` must not exist yet."""
     os.mkdir(wal_dir, 0o700)
     path = os.path.join(wal_dir, FIRST_SEGMENT)
     with open(path, "xb") as file:
@@ -47,11 +47,11 @@ def write_wal(
         write_segment(file, member_id=member_id, cluster_id=cluster_id, marks=marks, entries=entries, state=state)
         file.flush()
         os.fsync(file.fileno())
-    folder = os.open(wal_dir, os.O_RDONLY)
+    directory_fd = os.open(wal_dir, os.O_RDONLY)
     try:
-        os.fsync(folder)
+        os.fsync(directory_fd)
     finally:
-        os.close(folder)
+        os.close(directory_fd)
     return path
 
 
@@ -64,16 +64,16 @@ def write_segment(
     entries: Iterable[Entry],
     state: HardState,
 ) -> None:
-    """Write a first segment to a file or a stream.
+    """Write the first segment of a WAL to a file or stream.
 
-    The order is the one etcd itself writes: checksum mark, metadata, snapshot marks, entries, and one hard state at the
-    end whose commit covers them all. Zeroes follow, as in etcd's own preallocated segments.
+    The order matches etcd's: CRC record, metadata, snapshot records, entries, and a final hard state that commits all
+    entries. Zeros follow, as in a preallocated segment.
     """
     writer = _Writer(file)
     writer.record(CRC, b"")
     writer.record(METADATA, messages.encode_wal_metadata(member_id, cluster_id))
-    for mark in marks:
-        writer.record(SNAPSHOT, messages.encode_snapshot_mark(mark))
+    for snapshot in marks:
+        writer.record(SNAPSHOT, messages.encode_snapshot_mark(snapshot))
     for entry in entries:
         writer.record(ENTRY, messages.encode_entry(entry))
     writer.record(STATE, messages.encode_hard_state(state))
