@@ -1,1 +1,1 @@
-"""What the entries of a log come to in a db, and whether they made the one beside them."""
+"""Predict the effect of WAL entries on a db, and check whether a db was produced by a WAL."""

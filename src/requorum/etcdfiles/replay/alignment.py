@@ -1,9 +1,9 @@
-"""What ties a db to the log beside it: the entries that wrote its last records.
+"""Align a db with a WAL by finding the entries that wrote the db's latest records.
 
-bbolt has no page checksums, so everything in a db is a claim, its consistent index first of all. A log's entries are
-covered by checksums, and say what they write. So the db's last revisions are looked for among the entries at and below its
-index, one after the other: where they are found, the index is true; where an entry must have written something that the db
-lacks, it is not, and the whole log is searched for the place where the data really ends.
+bbolt has no page checksums, so nothing in a db can be trusted on its own, least of all its consistent index. WAL
+entries do have checksums. The db's latest revisions are therefore matched, in order, against the entries at and below
+its consistent index. A match confirms the index. If an entry must have written something that the db lacks, the index
+is wrong, and the whole WAL is searched for the entry at which the db's data really ends.
 """
 
 import contextlib
@@ -25,29 +25,32 @@ from requorum.etcdfiles.wal.waldir import Log
 
 RECORDS, START, BEYOND, MOVED, UNCLEAR, REFUTED = "records", "start", "beyond", "moved", "unclear", "refuted"
 FIRST = 2
-"""The first revision that anybody writes."""
+"""The revision of the first write to an empty store."""
 ENOUGH = 16
-"""So many revisions that lie in the log as they lie in the db leave no doubt that the one made the other."""
+"""The number of revisions that must match WAL entries, in order, to establish that the WAL produced the db."""
 FEW = 3
-"""Fewer may lie in the log in the same way by chance."""
+"""The minimum number of revisions for a meaningful match between a db and a WAL. Fewer could match by chance."""
 DEEPEST = 4096
-"""So many revisions are looked at where the log ends before the db's index."""
+"""The maximum number of revisions to examine if the WAL ends before the db's consistent index."""
 CANDIDATES = 16
-"""At so many places of the log the search tries to lay the db's last revisions on the entries."""
+"""The maximum number of WAL positions at which to try matching the db's latest revisions."""
 
 Write = FrozenSet[Tuple[bool, bytes, bytes]]
-"""What one revision changed: (is delete, key, value)."""
+"""The changes in one revision, each as (is delete, key, value)."""
 
 
 @dataclass(frozen=True)
 class WalAlignment:
-    """How far a db's data goes by the log beside it.
+    """The position in a WAL at which a db's data ends.
 
-    ``kind``: ``records`` (the entries up to its index wrote its last revisions), ``start`` (the log says that it begins
-    with a snapshot at that very index), ``beyond`` (the log ends before its index; ``extra`` revisions come on top of what
-    the log wrote), ``moved`` (its index is not where its data ends: that is at ``index``), ``unclear`` (the same, but the data
-    may end at several entries, of which ``index`` is the first) or ``refuted`` (this log did not make it). ``why`` says what
-    contradicts its index.
+    ``why`` describes any evidence against the db's consistent index. ``kind`` is one of:
+
+    - ``records``: the entries up to the consistent index wrote the db's latest revisions.
+    - ``start``: the WAL starts with a snapshot at exactly the consistent index.
+    - ``beyond``: the WAL ends before the consistent index, and the db has ``extra`` more revisions than the WAL wrote.
+    - ``moved``: the data ends at ``index`` instead of the consistent index.
+    - ``unclear``: like ``moved``, but the data could end at several entries, of which ``index`` is the first.
+    - ``refuted``: the db was not produced by this WAL.
     """
 
     kind: str
@@ -58,7 +61,7 @@ class WalAlignment:
 
 @dataclass(frozen=True)
 class _Record:
-    """One revision; ``write`` is None where a compaction has removed it."""
+    """A revision and its changes. ``write`` is None if compaction has removed them."""
 
     revision: int
     write: Optional[Write]
@@ -66,9 +69,14 @@ class _Record:
 
 @dataclass(frozen=True)
 class _Entries:
-    """What a db is tied to: entries up to ``last``, of which those ``near`` the db's index are at hand; those up to ``begin``
-    made nothing of it. ``begins_empty``: the store was empty before the log began. ``each()`` gives all, ``around(index)`` those
-    just below one."""
+    """The WAL entries to align a db with.
+
+    - ``last``: the index of the last entry.
+    - ``near``: the entries near the db's consistent index, already in memory.
+    - ``begin``: the index of the initial snapshot. Entries up to it did not write to the db.
+    - ``begins_empty``: whether the store was empty when the WAL started.
+    - ``read_all``, ``read_near``: functions that load all entries, or those just below an index.
+    """
 
     last: int
     near: Dict[int, Entry]
@@ -79,8 +87,11 @@ class _Entries:
 
 
 def footing_of(facts: DbFacts, log: Log) -> Optional[WalAlignment]:
-    """Tie a db to the log beside it; ``None`` where there is nothing to compare. ``log`` must have the bodies of the
-    entries just below the db's index. Only where that is not where the data ends is the whole log searched for it."""
+    """Align a db with the same member's WAL. Return None if there is nothing to compare.
+
+    ``wal`` must include the payloads of the entries just below the db's consistent index. The whole WAL is searched
+    only if those entries do not confirm the index.
+    """
 
     def around(index: int) -> Dict[int, Entry]:
         first = index - 4 * ENOUGH
@@ -94,130 +105,139 @@ def footing_of(facts: DbFacts, log: Log) -> Optional[WalAlignment]:
 
 
 def footing_on(facts: DbFacts, entries: Sequence[Entry], *, begins_empty: bool) -> Optional[WalAlignment]:
-    """Tie a db to the last entries of another log of the same history, which follow each other. ``begins_empty``: the store was
-    empty before that log's first entry, whether it is among them or not: N entries make at most N revisions."""
-    held = {entry.index: entry for entry in entries}
-    if not held:
+    """Align a db with the last consecutive entries of another WAL on the same timeline.
+
+    ``begins_empty`` means that the store was empty before that WAL's first entry, which need not be in ``entries``. The
+    first N entries can then have written at most N revisions.
+    """
+    by_index = {entry.index: entry for entry in entries}
+    if not by_index:
         return None
-    return _tie(facts, _Entries(max(held), held, 0, begins_empty, lambda: iter(entries), lambda _: held))
+    return _tie(facts, _Entries(max(by_index), by_index, 0, begins_empty, lambda: iter(entries), lambda _: by_index))
 
 
-def _tie(facts: DbFacts, log: _Entries) -> Optional[WalAlignment]:
-    index, last = facts.consistent_index, log.last
+def _tie(facts: DbFacts, wal: _Entries) -> Optional[WalAlignment]:
+    index, last = facts.consistent_index, wal.last
     if facts.damage or facts.last_revision < 2 or facts.revision != facts.last_revision:
         return None
-    if log.begin and index == log.begin:
+    if wal.begin and index == wal.begin:
         return WalAlignment(START, index)
-    behind = max(index - last, 0)
+    missing = max(index - last, 0)
     try:
-        records = _records(facts, min(ENOUGH + behind, DEEPEST))
+        records = _records(facts, min(ENOUGH + missing, DEEPEST))
     except (BadPage, WireError, EtcdFileError):
         return None
     if not records or any(record.write is not None and (False, b"", b"") in record.write for record in records[:1]):
-        return None  # the mark that --bump-revision leaves: no entry wrote it
-    found = _Walk(records, log.near, log.begin).down(min(index, last), behind)
-    if not behind and not found.contradiction and _impossible(log, facts.revision, index):
-        found = _Found(contradiction=f"{index} entries cannot have made revision {facts.revision}")
-    elif found.contradiction and _may_refuse(facts, log):
-        found = _Walk(records, log.near, log.begin, refuses=True).down(min(index, last), behind)
-    if found.contradiction:
-        places = _search(log, records)
-        if not places:
-            return WalAlignment(REFUTED, 0, why=found.contradiction)
-        return WalAlignment(MOVED if len(places) == 1 else UNCLEAR, places[0], why=found.contradiction)
-    if not found.matched:
-        # By its index, all that was looked at could have come behind the log's end: it need not have. Only a log from the
-        # first entry on tells: clients may write the same things again and again.
-        places = _search(log, records) if behind and log.begins_empty else []
-        if not places:
+        return None  # no entry wrote the marker record from --bump-revision
+    match = _Walk(records, wal.near, wal.begin).down(min(index, last), missing)
+    if not missing and not match.contradiction and _impossible(wal, facts.revision, index):
+        match = _Found(contradiction=f"{index} WAL entries are too few to reach revision {facts.revision}")
+    elif match.contradiction and _may_refuse(facts, wal):
+        match = _Walk(records, wal.near, wal.begin, refuses=True).down(min(index, last), missing)
+    if match.contradiction:
+        indexes = _search(wal, records)
+        if not indexes:
+            return WalAlignment(REFUTED, 0, why=match.contradiction)
+        return WalAlignment(MOVED if len(indexes) == 1 else UNCLEAR, indexes[0], why=match.contradiction)
+    if not match.matched:
+        # The consistent index allows every examined revision to be newer than the WAL, but does not prove it. Clients
+        # can repeat the same writes, so only a WAL that starts at the first entry can settle this.
+        indexes = _search(wal, records) if missing and wal.begins_empty else []
+        if not indexes:
             return None
-        why = f"the log ends at {last}, and the db's last revisions are older"
-        return WalAlignment(MOVED if len(places) == 1 else UNCLEAR, places[0], why=why)
-    if not behind and found.matched < FEW:
-        # Where guards and leases decide, an entry may have written or not: one delete of a key looks like any other.
-        places = _search(log, records)
-        if places and found.anchor not in places:
-            why = f"its last revisions are those that the entries up to {places[-1]} wrote"
-            return WalAlignment(MOVED if len(places) == 1 else UNCLEAR, places[0], why=why)
-    if behind and not found.skipped:
-        why = f"the log ends at {last}, and the db holds nothing that came behind that"
-        places = _search(log, records) or [found.anchor]
-        if _impossible(log, facts.revision, places[-1]):
-            return None  # so few entries cannot have come to that revision
-        return WalAlignment(MOVED if len(places) == 1 else UNCLEAR, places[0], why=why)
-    if behind:
-        return WalAlignment(BEYOND, found.anchor, extra=found.skipped)
-    return WalAlignment(RECORDS, found.anchor)
+        why = f"the db's latest revisions come from within the WAL, which ends at entry {last}"
+        return WalAlignment(MOVED if len(indexes) == 1 else UNCLEAR, indexes[0], why=why)
+    if not missing and match.matched < FEW:
+        # A short match is weak: conditions and leases make writes uncertain, and all deletes of a key look alike.
+        indexes = _search(wal, records)
+        if indexes and match.anchor not in indexes:
+            why = f"the db's latest revisions were written by the WAL entries up to {indexes[-1]}"
+            return WalAlignment(MOVED if len(indexes) == 1 else UNCLEAR, indexes[0], why=why)
+    if missing and not match.skipped:
+        why = f"the WAL ends at entry {last}, and the db contains no later writes"
+        indexes = _search(wal, records) or [match.anchor]
+        if _impossible(wal, facts.revision, indexes[-1]):
+            return None  # too few entries to reach that revision
+        return WalAlignment(MOVED if len(indexes) == 1 else UNCLEAR, indexes[0], why=why)
+    if missing:
+        return WalAlignment(BEYOND, match.anchor, extra=match.skipped)
+    return WalAlignment(RECORDS, match.anchor)
 
 
-def _impossible(log: _Entries, revision: int, index: int) -> bool:
-    """Whether a revision is more than so many entries can have made of an empty store: each makes one, or none."""
-    return revision > 1 + index and log.begins_empty
+def _impossible(wal: _Entries, revision: int, index: int) -> bool:
+    """Return whether the store started empty and ``index`` entries, at one revision each, cannot reach ``revision``."""
+    return revision > 1 + index and wal.begins_empty
 
 
-def _may_refuse(facts: DbFacts, log: _Entries) -> bool:
-    """Whether etcd may have refused writes that the log holds."""
+def _may_refuse(facts: DbFacts, wal: _Entries) -> bool:
+    """Return whether an alarm or authentication may have made etcd reject writes in the WAL."""
     if facts.alarms or facts.auth_enabled:
         return True
-    for entry in log.near.values():
+    for entry in wal.near.values():
         with contextlib.suppress(WireError):
             if simulate.may_refuse(requests.request_of(entry)):
                 return True
     return False
 
 
-def _begins_at(log: Log) -> int:
-    """The index of the snapshot that a log begins with, where no entry below it can have made the state: a restored
-    member's (etcdutl writes the members' entries and a mark), or one that was sent by the leader. 0 where it begins empty."""
-    marks = sorted(mark.index for mark in log.marks if mark.index)
-    if not marks:
+def _begins_at(wal: Log) -> int:
+    """Return the index of the snapshot that supplied a WAL's initial state, or 0 if the store started empty.
+
+    The snapshot was either sent by the leader or created by a restore, in which case only membership entries precede
+    it.
+    """
+    snapshots = sorted(snapshot.index for snapshot in wal.marks if snapshot.index)
+    if not snapshots:
         return 0
-    first = log.runs[0].first if log.runs else marks[0] + 1
+    first = wal.runs[0].first if wal.runs else snapshots[0] + 1
     if first > 1:
-        return marks[0] if first > marks[0] else 0
-    changes = {entry.index for entry in log.conf_changes}
-    return marks[0] if all(index in changes for index in range(1, marks[0] + 1)) else 0
+        return snapshots[0] if first > snapshots[0] else 0
+    changes = {entry.index for entry in wal.conf_changes}
+    return snapshots[0] if all(index in changes for index in range(1, snapshots[0] + 1)) else 0
 
 
-def _records(facts: DbFacts, wanted: int) -> List[_Record]:
-    """The last revisions, newest first; those that a compaction removed in between are there as unknown."""
-    out: List[_Record] = []
+def _records(facts: DbFacts, count: int) -> List[_Record]:
+    """Return up to ``count`` of the db's latest revisions, newest first, with placeholders for compacted ones."""
+    records: List[_Record] = []
     current: List[Tuple[bool, bytes, bytes]] = []
     main = 0
     with bbolt.Bolt(facts.path) as bolt:
         if bolt.meta.txid != facts.txid:
-            return out  # a running etcd has gone on since: these are not the records of that index
+            return records  # etcd has written since, so the records no longer match the consistent index
         bucket = bolt.bucket(b"key")
         if bucket is None:
-            return out
+            return records
         for item in bolt.backwards(bucket):
-            here, _, tombstone = dbfile.parse_revision(item.key)
-            if main and here != main:
-                out.append(_Record(main, frozenset(current)))
-                for gone in range(main - 1, max(here, main - wanted), -1):
-                    out.append(_Record(gone, None))
+            revision, _, tombstone = dbfile.parse_revision(item.key)
+            if main and revision != main:
+                records.append(_Record(main, frozenset(current)))
+                for compacted in range(main - 1, max(revision, main - count), -1):
+                    records.append(_Record(compacted, None))
                 current = []
-                if len(out) >= wanted:
-                    return _unless_changed(bolt, facts, out[:wanted])
-            main = here
+                if len(records) >= count:
+                    return _unless_changed(bolt, facts, records[:count])
+            main = revision
             kv = messages.decode_key_value(item.value)
             current.append((tombstone, kv.key, b"" if tombstone else kv.value))
         if current:
-            # What lies below may have lost records of its own revision to a compaction.
-            out.append(_Record(main, frozenset(current) if main > facts.compact_revision else None))
-        return _unless_changed(bolt, facts, out[:wanted])
+            # Compaction may have removed some of the oldest revision's records.
+            records.append(_Record(main, frozenset(current) if main > facts.compact_revision else None))
+        return _unless_changed(bolt, facts, records[:count])
 
 
 def _unless_changed(bolt: bbolt.Bolt, facts: DbFacts, records: List[_Record]) -> List[_Record]:
-    """Nothing where two transactions were committed while the records were read: their pages may have been used again."""
+    """Return ``records``, or an empty list if two transactions committed during the read and may have reused pages."""
     bolt.reload()
     return records if bolt.meta.txid < facts.txid + 2 else []
 
 
 @dataclass
 class _Found:
-    """How a walk ended: at the anchor (the entry of the newest revision that was found), with ``matched`` revisions laid
-    on entries, ``skipped`` newer ones above the log's end; or with what contradicts."""
+    """The result of matching a db's revisions with WAL entries.
+
+    ``anchor`` is the entry that wrote the newest of the ``matched`` revisions. ``skipped`` counts the revisions that
+    are newer than the WAL. ``contradiction`` explains why matching failed, if it did.
+    """
 
     anchor: int = 0
     matched: int = 0
@@ -226,8 +246,11 @@ class _Found:
 
 
 class _Walk:
-    """Lay revisions on entries, downwards. An entry whose guards decide, or which deletes a range, may have written or
-    not: all ways are followed at once. ``refuses``: so may any other."""
+    """A matcher that pairs revisions with WAL entries, newest first.
+
+    A conditional transaction or a range delete may or may not have written, so all candidate pairings are tracked at
+    once. With ``may_reject``, any other entry may also have written nothing.
+    """
 
     def __init__(self, records: List[_Record], entries: Dict[int, Entry], begin: int, *, refuses: bool = False) -> None:
         self.records, self.entries, self.begin = records, entries, begin
@@ -235,38 +258,47 @@ class _Walk:
         self.exact = False
 
     def down(self, top: int, behind: int) -> _Found:
-        """From entry ``top`` on; up to ``behind`` revisions may lie above it. Then only those count as laid that the entry
-        alone says: among so many ways, some fit by chance."""
-        wanted = len(self.records)
+        """Match backward from entry ``top``, allowing up to ``missing`` revisions to be newer than that entry.
+
+        If ``missing`` is nonzero, some of the many candidates fit by chance. A match then counts only if the entry
+        alone determines the write.
+        """
+        total = len(self.records)
         self.exact = behind > 0
-        # Revisions used so far -> (entry of the first one laid, how many were laid, how many lie above).
-        ways: Dict[int, Tuple[int, int, int]] = {used: (0, 0, used) for used in range(min(behind, wanted) + 1)}
+        # Revisions consumed -> (entry of the first match, revisions matched, revisions newer than the WAL).
+        candidates: Dict[int, Tuple[int, int, int]] = {used: (0, 0, used) for used in range(min(behind, total) + 1)}
         index = top
         while index > self.begin:
             entry = self.entries.get(index)
             if entry is None:
                 break
-            after = self.step(entry, ways)
-            if not after:
-                return _Found(contradiction=self.told(index, ways))
-            ways = after
-            done = [way for used, way in ways.items() if way[1] >= ENOUGH or (used == wanted and not way[2])]
+            remaining = self.step(entry, candidates)
+            if not remaining:
+                return _Found(contradiction=self.told(index, candidates))
+            candidates = remaining
+            done = [
+                candidate
+                for used, candidate in candidates.items()
+                if candidate[1] >= ENOUGH or (used == total and not candidate[2])
+            ]
             if done:
                 return self.found(done)
             index -= 1
-        if index == 0 and not any(used == wanted for used in ways):
-            # Down to the first entry, and the db holds more than all of them, and all above them, can have written.
+        if index == 0 and not any(used == total for used in candidates):
+            # The db has more revisions than the WAL and the missing entries after it could have written.
             revision = self.records[0].revision
-            return _Found(contradiction=f"the log's entries up to {top} cannot have made revision {revision}")
-        return self.found([way for way in ways.values() if way[1] and (not behind or way[1] >= ENOUGH)])
+            return _Found(contradiction=f"the WAL entries up to {top} cannot have produced revision {revision}")
+        return self.found(
+            [candidate for candidate in candidates.values() if candidate[1] and (not behind or candidate[1] >= ENOUGH)]
+        )
 
     def found(self, ways: Iterable[Tuple[int, int, int]]) -> _Found:
-        """The way on which most was laid; of those the one with least above."""
-        best = max(ways, key=lambda way: (way[1], -way[2]), default=(0, 0, 0))
+        """Return the candidate with the most matched revisions, breaking ties by the fewest skipped revisions."""
+        best = max(ways, key=lambda candidate: (candidate[1], -candidate[2]), default=(0, 0, 0))
         return _Found(anchor=best[0], matched=best[1], skipped=best[2])
 
     def step(self, entry: Entry, ways: Dict[int, Tuple[int, int, int]]) -> Dict[int, Tuple[int, int, int]]:
-        """The ways that are left below an entry."""
+        """Advance each candidate pairing past ``entry``, and return those that are still possible."""
         try:
             request = requests.request_of(entry)
         except WireError:
@@ -274,30 +306,33 @@ class _Walk:
         if not simulate.count_at_most([entry]):
             return ways
         writes = {frozenset(outcome) for outcome in simulate.written_by(request)}
-        sure = not self.refuses and simulate.puts_only([entry])
-        out: Dict[int, Tuple[int, int, int]] = {}
-        for used, way in ways.items():
+        must_write = not self.refuses and simulate.puts_only([entry])
+        remaining: Dict[int, Tuple[int, int, int]] = {}
+        for used, candidate in ways.items():
             if used >= len(self.records):
-                if not (sure and self.records[-1].revision == FIRST):
-                    out.setdefault(used, way)
+                if not (must_write and self.records[-1].revision == FIRST):
+                    remaining.setdefault(used, candidate)
                 continue
             record = self.records[used]
             if _may_be(request, writes, record.write):
                 counts = record.write in writes if self.exact else record.write is not None
-                laid = (way[0] or entry.index, way[1] + counts, way[2])
-                if used + 1 not in out or out[used + 1][1] < laid[1]:
-                    out[used + 1] = laid
-            if not sure:
-                out.setdefault(used, way)
-        return out
+                extended = (candidate[0] or entry.index, candidate[1] + counts, candidate[2])
+                if used + 1 not in remaining or remaining[used + 1][1] < extended[1]:
+                    remaining[used + 1] = extended
+            if not must_write:
+                remaining.setdefault(used, candidate)
+        return remaining
 
     def told(self, index: int, ways: Dict[int, Tuple[int, int, int]]) -> str:
         used = min(min(ways), len(self.records) - 1)
-        return f"entry {index} wrote what the db lacks: its revision {self.records[used].revision} is another write"
+        return (
+            f"the db lacks the write in WAL entry {index}; its revision {self.records[used].revision} is a "
+            "different write"
+        )
 
 
 def _may_be(request: requests.Request, writes: "set[Write]", write: Optional[Write]) -> bool:
-    """Whether a request can have made a revision."""
+    """Return whether ``request`` could have produced the changes in ``write``."""
     if write is None or write in writes:
         return True
     if isinstance(request, (requests.Put, requests.DeleteRange)):
@@ -310,47 +345,49 @@ def _may_be(request: requests.Request, writes: "set[Write]", write: Optional[Wri
 
 
 def _branch_may_be(branch: Sequence[requests.Op], write: Write) -> bool:
-    """Whether operations can have made a revision together: what is put is there, unless its value was kept; what is deleted
-    may not have been there."""
+    """Return whether the operations of a transaction branch could have produced the changes in ``write``.
+
+    Every put must appear, with its value unless it sets ``ignore_value``. A delete need not, as the key may not exist.
+    """
     if any(isinstance(request, requests.Txn) for request in branch):
         return True
     puts = [request for request in branch if isinstance(request, requests.Put)]
     ranges = [request for request in branch if isinstance(request, requests.DeleteRange)]
-    sure = {(False, put.key, put.value) for put in puts if not put.ignore_value}
-    kept = {put.key for put in puts if put.ignore_value}
-    for deleted, key, _value in write - sure:
-        if not (any(request.covers(key) for request in ranges) if deleted else key in kept):
+    required = {(False, put.key, put.value) for put in puts if not put.ignore_value}
+    value_ignored = {put.key for put in puts if put.ignore_value}
+    for deleted, key, _value in write - required:
+        if not (any(request.covers(key) for request in ranges) if deleted else key in value_ignored):
             return False
-    return sure <= write and kept <= {key for deleted, key, _ in write if not deleted}
+    return required <= write and value_ignored <= {key for deleted, key, _ in write if not deleted}
 
 
-def _search(log: _Entries, records: List[_Record]) -> List[int]:
-    """The entries at which the data may really end, anywhere in the log; none where its last revisions are not in it."""
+def _search(wal: _Entries, records: List[_Record]) -> List[int]:
+    """Search the whole WAL, and return the indexes of the entries at which the db's data could end, if any."""
     newest = records[0].write
     if newest is None:
         return []
-    places = []
-    for entry in log.each():
+    indexes = []
+    for entry in wal.each():
         try:
             request = requests.request_of(entry)
         except WireError:
             continue
         if newest in {frozenset(outcome) for outcome in simulate.written_by(request)}:
-            places.append(entry.index)
-    if places and _impossible(log, records[0].revision, min(places)):
-        places = [place for place in places if records[0].revision <= 1 + place]
+            indexes.append(entry.index)
+    if indexes and _impossible(wal, records[0].revision, min(indexes)):
+        indexes = [candidate for candidate in indexes if records[0].revision <= 1 + candidate]
     best = 0
-    out: List[int] = []
-    for place in sorted(set(places), reverse=True)[:CANDIDATES]:
+    best_indexes: List[int] = []
+    for candidate in sorted(set(indexes), reverse=True)[:CANDIDATES]:
         try:
-            near = log.around(place)
+            near = wal.around(candidate)
         except EtcdFileError:
             return []
-        below = {index: entry for index, entry in near.items() if index <= place}
-        found = _Walk(records[:ENOUGH], below, log.begin).down(place, 0)
-        if found.contradiction or found.anchor != place or found.matched < best:
+        below = {index: entry for index, entry in near.items() if index <= candidate}
+        match = _Walk(records[:ENOUGH], below, wal.begin).down(candidate, 0)
+        if match.contradiction or match.anchor != candidate or match.matched < best:
             continue
-        out = [place] if found.matched > best else [place, *out]
-        best = found.matched
-    enough = min(len([record for record in records[:ENOUGH] if record.write is not None]), FEW)
-    return out if best >= enough and best else []
+        best_indexes = [candidate] if match.matched > best else [candidate, *best_indexes]
+        best = match.matched
+    min_matches = min(len([record for record in records[:ENOUGH] if record.write is not None]), FEW)
+    return best_indexes if best >= min_matches and best else []

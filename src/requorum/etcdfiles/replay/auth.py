@@ -8,11 +8,14 @@ from requorum.etcdfiles.messages import Entry
 
 _ENABLE = 1000
 _CHANGES = frozenset((_ENABLE, 1011, 1100, 1101, 1103, 1104, 1105, 1201))
-"""Enable, disable, add or delete a user, change a password, grant or revoke a role, delete a role."""
+"""The requests that enable or disable auth, add or delete a user, change a password, or grant, revoke or delete a role."""
 
 
 def last_changes(entries: Sequence[Entry]) -> Tuple[int, int]:
-    """Return the last index that enables authentication, and that of any change; 0 for none. etcd may have denied either."""
+    """Return the indexes of the last entry that enables authentication and the last that changes who can log in.
+
+    An index is 0 if there is no such entry. etcd may have denied either request.
+    """
     enabled = changed = 0
     for entry in entries:
         with contextlib.suppress(protowire.WireError):

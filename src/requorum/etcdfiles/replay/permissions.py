@@ -1,7 +1,8 @@
-"""Decide whether etcd permits a write in the WAL. It checks when it applies the entry, so the WAL holds denied writes too.
+"""Decide whether etcd permits a write in the WAL.
 
-The rules are those of ``isOpPermitted`` in auth/store.go. Patch releases differ on nested transactions, leases and previous
-values, so a request is decided only if every release agrees.
+etcd checks permissions when it applies an entry, so the WAL also contains denied writes. The rules follow
+``isOpPermitted`` in auth/store.go. Patch releases differ on nested transactions, leases and previous values, so the
+result is definite only if every release agrees.
 """
 
 import contextlib
@@ -18,7 +19,7 @@ from requorum.etcdfiles.replay.requests import Compare, DeleteRange, Op, Put, Ra
 _READ, _WRITE, _READ_WRITE = 0, 1, 2
 _HEADER = 100
 _QUERIES = frozenset((1012, 1013, 1102, 1106, 1107, 1202))
-"""The fields of InternalRaftRequest that log in, or only read users and roles."""
+"""The InternalRaftRequest field numbers of login requests and of read-only user and role requests."""
 _NO_END = b"\0"
 
 KeysOfLease = Callable[[int], Iterable[bytes]]
@@ -26,14 +27,14 @@ KeysOfLease = Callable[[int], Iterable[bytes]]
 
 @dataclass(frozen=True)
 class Permission:
-    """Access to one key (no ``end``) or to a range."""
+    """A permission on a key range, or on a single key if ``end`` is empty."""
 
     kind: int
     key: bytes
     end: bytes
 
     def covers(self, kind: int, key: bytes, end: bytes = b"") -> bool:
-        """Return whether this grants ``kind`` on a key, or on a whole range."""
+        """Return whether this permission grants ``kind`` access to a key, or to a whole range."""
         if self.kind not in (kind, _READ_WRITE) or key < self.key:
             return False
         if not self.end:
@@ -58,7 +59,7 @@ class Policy:
         needs = list(_needs(request, keys_of))
         user, revision = sender(entry)
         if needs and revision not in (0, self.revision):
-            return None  # etcd denies an older revision, but early releases did not always save theirs
+            return None  # etcd denies an old auth revision, but early releases did not always persist the current one
         granted = self.users.get(user, ()) if revision else ()
         if _ROOT in granted or all(any(permission.covers(*need) for permission in granted) for need in needs):
             return True

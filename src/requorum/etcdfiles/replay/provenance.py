@@ -1,8 +1,8 @@
-"""Whether all that a db holds was written by the log beside it.
+"""Check that every record in a db was written by an entry in the member's WAL.
 
-bbolt has no page checksums: a flipped bit in a record's key or value is seen by no etcd, and by nobody else where there is no
-other db to compare it with. Where the log reaches back far enough its entries are covered by checksums, and say what was
-written: each record must be in one of them, and the versions of each key must follow each other.
+bbolt has no page checksums, so etcd cannot detect a flipped bit in a key or value, and there may be no other db to
+compare with. WAL entries do have checksums. As far back as the WAL goes, each record must match an entry, and the
+versions of each key must be consecutive.
 """
 
 import os
@@ -27,20 +27,25 @@ from requorum.etcdfiles.wal import waldir
 from requorum.etcdfiles.wal.waldir import Log
 
 MOST_BYTES = 1 << 29
-"""A log that is larger is not gone through for this."""
+"""The maximum size of a WAL, in bytes, to check a db's records against."""
 ANCHORS = 5
-"""So many revisions, laid on entries in their order, are not laid there by chance."""
+"""The number of revisions that must match WAL entries, in order, to rule out a chance match."""
 MOST_MISSED = 1000
-"""Behind so many that no entry made, the entries that made the rest are not in the log."""
+"""The number of consecutive unmatched records after which all older records are assumed to predate the WAL."""
 LOOK_BACK = 20_000
-"""So many records further back the one before of the same key is looked for, where only the newest ones are in question."""
+"""The maximum number of older records to search for a key's previous version when checking only recent records."""
 
 
 @dataclass(frozen=True)
 class Provenance:
-    """So many records of a db its log must have written, and ``foreign`` ones of them it did not; ``why`` tells the newest of
-    those, or of a key's records that do not follow each other. ``whole``: the entries that wrote all of them are there.
-    ``beyond``: so many revisions more come on top of all that the log's entries make; those, no entry that is left can tell."""
+    """The result of checking a db's records against a WAL.
+
+    - ``records``: the number of records that the WAL must have written.
+    - ``unmatched``: the number of those records that match no entry.
+    - ``why``: a description of the newest unmatched or out-of-sequence record.
+    - ``complete``: whether the available entries cover the db's whole history.
+    - ``extra_revisions``: the number of revisions after the last one that the WAL produces. They cannot be checked.
+    """
 
     records: int = 0
     foreign: int = 0
@@ -60,13 +65,15 @@ def provenance(
     brought: Sequence[Entry] = (),
     brought_to: int = 0,
 ) -> Provenance:
-    """Hold a db's records against the log beside it, if there is one; nothing where that does not tell.
+    """Check a db's records against WAL entries. Return an empty result if the check is not possible.
 
-    ``begins_empty``: the log reaches back to the beginning of the store, and what its first entries must have written is looked
-    at; what its last ones up to the db's index must have written is in any case. Between the two entries may be missing: what
-    they may have written is left out. What a db holds behind a log's end was made by entries that are gone. ``index_known``:
-    something corroborates the db's index. ``brought`` are the entries of another log of the same history, from 1 on; up to
-    ``brought_to`` they are those that the db's member applied.
+    The writes of the last entries up to the consistent index are always checked. Revisions that may come from a gap in
+    the WAL, or from entries after its end, are skipped.
+
+    - ``begins_empty``: the WAL starts with an empty store, so the writes of its first entries are also checked.
+    - ``index_known``: other evidence confirms the db's consistent index.
+    - ``peer_entries``: the entries of another WAL on the same timeline, starting at index 1.
+    - ``peer_applied_to``: the index up to which this member applied those same entries.
     """
     index = facts.consistent_index
     if facts.damage:
@@ -74,89 +81,95 @@ def provenance(
     try:
         if log is not None and sum(os.path.getsize(segment.path) for segment in log.segments) > MOST_BYTES:
             return UNTOLD
-        whole_to, whole_from = 0, index + 1
+        prefix_end, suffix_start = 0, index + 1
         if log is not None and log.runs:
-            whole_to = log.readable_to(log.runs[0].first) if begins_empty else 0
-            whole_from = _whole_from(log, index)
-        whole_to = min(max(whole_to, brought_to), index)
-        apart = 0 < whole_to < whole_from - 1
+            prefix_end = log.readable_to(log.runs[0].first) if begins_empty else 0
+            suffix_start = _whole_from(log, index)
+        prefix_end = min(max(prefix_end, brought_to), index)
+        has_gap = 0 < prefix_end < suffix_start - 1
         written = _written(
-            facts, log, brought, whole_to, whole_from, _replayed(log, brought, whole_to) if apart else None
+            facts, log, brought, prefix_end, suffix_start, _replayed(log, brought, prefix_end) if has_gap else None
         )
-        begin, above = 0, facts.revision - written.last_sure
-        if whole_to and not apart:
-            begin = facts.revision
-        elif apart:
-            missing = whole_from - 1 - whole_to  # each has written one revision, or none
-            begin = 1 + written.first_sure
+        gap_start, gap_end = 0, facts.revision - written.last_sure
+        if prefix_end and not has_gap:
+            gap_start = facts.revision
+        elif has_gap:
+            missing = suffix_start - 1 - prefix_end  # each missing entry wrote at most one revision
+            gap_start = 1 + written.first_sure
             if index_known:
-                begin = max(begin, facts.revision - written.last_most - missing)
-            above = min(above, 1 + written.first_most + missing)
-        if begin < facts.revision:
-            above = min(above, _surely_above(facts, written))
-        reach = facts.revision
-        if log is not None and begin == reach == facts.last_revision and not (index_known or brought):
-            made = _replayed(log, (), log.last[1])
-            reach = min(reach, made + 1) if made is not None else reach
-        return _held_against(facts, written, begin, max(begin, above), reach)
+                gap_start = max(gap_start, facts.revision - written.last_most - missing)
+            gap_end = min(gap_end, 1 + written.first_most + missing)
+        if gap_start < facts.revision:
+            gap_end = min(gap_end, _surely_above(facts, written))
+        max_revision = facts.revision
+        if log is not None and gap_start == max_revision == facts.last_revision and not (index_known or brought):
+            replayed = _replayed(log, (), log.last[1])
+            max_revision = min(max_revision, replayed + 1) if replayed is not None else max_revision
+        return _held_against(facts, written, gap_start, max(gap_start, gap_end), max_revision)
     except (BadPage, WireError, EtcdFileError, OSError):
         return UNTOLD
 
 
 def written_since(facts: DbFacts, log: Log, revision: int) -> bool:
-    """Whether each record above a revision is what one of the entries wrote whose bodies the log has, and follows the one before
-    of its key. Not so: :func:`provenance` tells why, or that it cannot be told."""
+    """Return whether each record after ``revision`` matches a loaded WAL entry and follows its key's previous version.
+
+    If not, use :func:`check_provenance` to get the reason, or to learn that the check is not possible.
+    """
     try:
         puts: Set[int] = set()
-        kept: Set[bytes] = set()
-        later: Set[bytes] = set()
+        partial_puts: Set[bytes] = set()
+        later_puts: Set[bytes] = set()
         for entry in log.entries.values():
             for put, is_first in puts_of(requests.request_of(entry)) if entry.index <= facts.consistent_index else ():
                 if put.ignore_value or put.ignore_lease:
-                    kept.add(put.key)
+                    partial_puts.add(put.key)
                 if not is_first:
-                    later.add(put.key)
+                    later_puts.add(put.key)
                 puts.add(hash((put.key, put.value, put.lease)))
         newer: Dict[bytes, _Version] = {}
-        left = LOOK_BACK
+        remaining = LOOK_BACK
         for main, sub, tombstone, kv in _newest_first(facts):
-            left -= main <= revision
-            if not left or (main <= revision and not newer):
+            remaining -= main <= revision
+            if not remaining or (main <= revision and not newer):
                 return True
             after = newer.pop(kv.key, None)
-            this = _Version(main, kv.create_revision, kv.version, tombstone)
-            if after and not _follows(after, this):
+            current = _Version(main, kv.create_revision, kv.version, tombstone)
+            if after and not _follows(after, current):
                 return False
             if tombstone and main > revision:
-                newer[kv.key] = this
+                newer[kv.key] = current
             if tombstone or main <= revision:
                 continue
-            if kv.key not in kept and hash((kv.key, kv.value, kv.lease)) not in puts:
+            if kv.key not in partial_puts and hash((kv.key, kv.value, kv.lease)) not in puts:
                 return False
-            if sub and kv.key not in later:
+            if sub and kv.key not in later_puts:
                 return False
-            if not _follows(this, None):
-                newer[kv.key] = this
+            if not _follows(current, None):
+                newer[kv.key] = current
     except (BadPage, WireError, EtcdFileError, OSError):
         return False
     return all(version.revision <= facts.compact_revision for version in newer.values())
 
 
-def _whole_from(log: Log, index: int) -> int:
-    """The first of the entries up to ``index`` between which none is missing; ``index + 1`` where that one is."""
-    at = index + 1
-    for run in reversed(log.runs):
-        if run.first < at <= run.last + 1:
-            at = run.first
-    return at
+def _whole_from(wal: Log, index: int) -> int:
+    """Return the start of the gapless range of entries that ends at ``index``, or ``index + 1`` if that entry is missing."""
+    first = index + 1
+    for term_range in reversed(wal.runs):
+        if term_range.first < first <= term_range.last + 1:
+            first = term_range.first
+    return first
 
 
 @dataclass
 class _Written:
-    """What the log's entries put, as hashes of (key, value, lease), and which of the last ones did so, where only one did; the
-    keys of which something was kept as it was, and those that some entry may have put behind another write of its own; what may
-    have been deleted, and by which entry; how many of its first and of its last entries must have written, and how many may
-    have."""
+    """A summary of the writes in a WAL, which may have a gap between its first entries (prefix) and its last (suffix).
+
+    - ``puts``: maps each hash of (key, value, lease) to its entry if that is unique and in the suffix, or else to 0.
+    - ``deleted``, ``deletes``, ``delete_indexes``: the keys that may have been deleted, and by which entries.
+    - ``partial_puts``: the keys that were put with ``ignore_value`` or ``ignore_lease``.
+    - ``later_puts``: the keys that may have been put after another write in the same entry.
+    - ``prefix_min``, ``prefix_max``, ``suffix_min``, ``suffix_max``: bounds on the revisions that each part wrote.
+    """
 
     puts: Dict[int, int]
     deleted: KeysWanted
@@ -170,173 +183,185 @@ class _Written:
     last_most: int
 
 
-def _replayed(log: Optional[Log], brought: Sequence[Entry], whole_to: int) -> Optional[int]:
-    """How many revisions the entries from the first to ``whole_to`` make of an empty store; ``None`` where some of them may have
-    been refused."""
-    store, at = simulate.Store(1, 0, {}, set()), 0
-    for entry in chain(brought, waldir.entries_of(log) if log is not None else ()):
-        if entry.index == at + 1 <= whole_to:
+def _replayed(wal: Optional[Log], peer_entries: Sequence[Entry], prefix_end: int) -> Optional[int]:
+    """Return the number of revisions that entries 1 to ``prefix_end`` add to an empty store.
+
+    Return None if an entry is missing or may have been rejected.
+    """
+    store, applied = simulate.Store(1, 0, {}, set()), 0
+    for entry in chain(peer_entries, waldir.entries_of(wal) if wal is not None else ()):
+        if entry.index == applied + 1 <= prefix_end:
             store.apply((entry,))
-            at += 1
-    return None if store.doubts or at < whole_to else store.revision - 1
+            applied += 1
+    return None if store.doubts or applied < prefix_end else store.revision - 1
 
 
 def _written(
     facts: DbFacts,
-    log: Optional[Log],
-    brought: Sequence[Entry],
-    whole_to: int,
-    whole_from: int,
+    wal: Optional[Log],
+    peer_entries: Sequence[Entry],
+    prefix_end: int,
+    suffix_start: int,
     replayed: Optional[int],
 ) -> _Written:
     puts: Dict[int, int] = {}
-    kept: Set[bytes] = set()
-    later: Set[bytes] = set()
+    partial_puts: Set[bytes] = set()
+    later_puts: Set[bytes] = set()
     deletes: List[Tuple[int, Union[requests.DeleteRange, requests.Revoke]]] = []
-    writes: Dict[int, bool] = {}  # index of what may have written: whether it must have
-    refuses = bool(facts.alarms) or facts.auth_enabled
-    for entry in chain(brought, waldir.entries_of(log) if log is not None else ()):
+    writes: Dict[int, bool] = {}  # index of each entry that may write -> whether it must write
+    may_reject = bool(facts.alarms) or facts.auth_enabled
+    for entry in chain(peer_entries, waldir.entries_of(wal) if wal is not None else ()):
         request = requests.request_of(entry)
-        refuses = refuses or simulate.may_refuse(request)
-        deletes += [(entry.index, one) for one in _deletes(request)]
+        may_reject = may_reject or simulate.may_refuse(request)
+        deletes += [(entry.index, delete) for delete in _deletes(request)]
         for put, is_first in puts_of(request):
             if put.ignore_value or put.ignore_lease:
-                kept.add(put.key)
+                partial_puts.add(put.key)
             if not is_first:
-                later.add(put.key)
-            what = hash((put.key, put.value, put.lease))
-            recent = whole_from <= entry.index <= facts.consistent_index
-            puts[what] = entry.index if recent and puts.get(what, entry.index) == entry.index else 0
+                later_puts.add(put.key)
+            put_hash = hash((put.key, put.value, put.lease))
+            recent = suffix_start <= entry.index <= facts.consistent_index
+            puts[put_hash] = entry.index if recent and puts.get(put_hash, entry.index) == entry.index else 0
         if entry.index <= facts.consistent_index and simulate.count_at_most([entry]):
             writes[entry.index] = simulate.puts_only([entry])
     deletes.sort(key=itemgetter(0))
-    first = [sure for index, sure in writes.items() if index <= whole_to]
-    last = [sure for index, sure in writes.items() if index >= whole_from]
+    prefix = [must_write for index, must_write in writes.items() if index <= prefix_end]
+    suffix = [must_write for index, must_write in writes.items() if index >= suffix_start]
     return _Written(
         puts=puts,
-        deleted=_wanted(one for _, one in deletes),
+        deleted=_wanted(delete for _, delete in deletes),
         deletes=deletes,
         delete_indexes=[index for index, _ in deletes],
-        kept=kept,
-        later=later,
-        first_sure=replayed if replayed is not None else 0 if refuses else sum(first),
-        last_sure=0 if refuses else sum(last),
-        first_most=replayed if replayed is not None else len(first),
-        last_most=len(last),
+        kept=partial_puts,
+        later=later_puts,
+        first_sure=replayed if replayed is not None else 0 if may_reject else sum(prefix),
+        last_sure=0 if may_reject else sum(suffix),
+        first_most=replayed if replayed is not None else len(prefix),
+        last_most=len(suffix),
     )
 
 
 def _wanted(deletes: Iterable[Union[requests.DeleteRange, requests.Revoke]]) -> KeysWanted:
-    """The keys that some deletes name."""
+    """Return a filter for the keys that the given deletes and lease revocations target."""
     wanted = KeysWanted()
     ranges = set()
-    for one in deletes:
-        if isinstance(one, requests.Revoke):
-            wanted.leases.add(one.lease)
-        elif one.end:
-            ranges.add((one.key, one.end))
+    for delete in deletes:
+        if isinstance(delete, requests.Revoke):
+            wanted.leases.add(delete.lease)
+        elif delete.end:
+            ranges.add((delete.key, delete.end))
         else:
-            wanted.keys.add(one.key)
+            wanted.keys.add(delete.key)
     return KeysWanted(wanted.keys, tuple(ranges), wanted.leases)
 
 
 def puts_of(request: Union[requests.Request, requests.Op]) -> Iterator[Tuple[requests.Put, bool]]:
-    """What a request may put, and whether that is surely its first write: then its number within the revision is 0."""
+    """Yield each put that a request may perform, and whether it is certain to be the first write (sub revision 0)."""
     if isinstance(request, requests.Put):
         yield request, True
     elif isinstance(request, requests.Txn):
         for branch in (request.success, request.failure):
             is_first = True
-            for one in branch:
-                for put, alone in puts_of(one):
-                    yield put, is_first and alone
-                is_first = is_first and isinstance(one, requests.Range)
+            for operation in branch:
+                for put, first_in_operation in puts_of(operation):
+                    yield put, is_first and first_in_operation
+                is_first = is_first and isinstance(operation, requests.Range)
 
 
 def _deletes(
     request: Union[requests.Request, requests.Op],
 ) -> Iterator[Union[requests.DeleteRange, requests.Revoke]]:
-    """What a request may delete."""
+    """Yield each delete or lease revocation that a request may perform."""
     if isinstance(request, (requests.DeleteRange, requests.Revoke)):
         yield request
     elif isinstance(request, requests.Txn):
-        for one in (*request.success, *request.failure):
-            yield from _deletes(one)
+        for operation in (*request.success, *request.failure):
+            yield from _deletes(operation)
 
 
 def _newest_first(facts: DbFacts) -> Iterator[Tuple[int, int, bool, KeyValue]]:
-    """Each change that a db holds, the newest first: (revision, number within it, is tombstone, what). Raises EtcdFileError where
-    the file is another than the facts are of."""
+    """Yield (main revision, sub revision, is tombstone, record) for each change in a db, newest first.
+
+    Raises EtcdFileError if the db has changed since ``facts`` was read.
+    """
     with bbolt.Bolt(facts.path) as bolt:
         bucket = bolt.bucket(b"key")
         if bucket is None or bolt.meta.txid != facts.txid:
-            raise EtcdFileError(facts.path, "it has changed meanwhile", "changed")
+            raise EtcdFileError(facts.path, "the db has changed since it was first read", "changed")
         for item in bolt.backwards(bucket):
             main, sub, tombstone = dbfile.parse_revision(item.key)
-            if item.value:  # else the mark that --bump-revision leaves
+            if item.value:  # skip the empty marker record from --bump-revision
                 yield main, sub, tombstone, messages.decode_key_value(item.value)
 
 
-def _held_against(facts: DbFacts, written: _Written, begin: int, above: int, reach: int) -> Provenance:
-    """The records up to the revision ``begin`` and those above another one, held against what was written up to ``reach``; and
-    against those before of the same keys."""
-    records = foreign = 0
+def _held_against(facts: DbFacts, written: _Written, gap_start: int, gap_end: int, max_revision: int) -> Provenance:
+    """Check each record against the previous version of its key, and against the WAL's writes.
+
+    The WAL check skips revisions in the range (``gap_start``, ``gap_end``] and those after ``max_revision``.
+    """
+    records = unmatched = 0
     why = ""
     newer: Dict[bytes, _Version] = {}
-    by_lease: Dict[bytes, int] = {}  # deleted, and no entry names the key: its lease ended
-    unplaced: List[Tuple[int, bytes]] = []  # deletes behind the entry `until`, which made the record that comes next
+    by_lease: Dict[bytes, int] = {}  # deleted keys that no entry names, so a lease must have ended
+    pending_deletes: List[Tuple[int, bytes]] = []  # deletes not yet matched with an entry at or before `until`
     until = sys.maxsize
     for main, sub, tombstone, kv in _newest_first(facts):
-        if main <= above and not begin:
-            return Provenance(records, foreign, why)
+        if main <= gap_end and not gap_start:
+            return Provenance(records, unmatched, why)
         after = newer.pop(kv.key, None)
-        this = newer[kv.key] = _Version(main, kv.create_revision, kv.version, tombstone)
-        if after and not _follows(after, this):
-            why = why or f"its revision {after.revision} does not follow the one before of the same key"
-        ended = by_lease.pop(kv.key, 0)
-        if ended and not tombstone and kv.lease not in written.deleted.leases:
-            why = why or f"its revision {ended} is a delete that no entry of the log made"
-        if begin < main <= above or main > reach:
-            unplaced.clear()
+        current = newer[kv.key] = _Version(main, kv.create_revision, kv.version, tombstone)
+        if after and not _follows(after, current):
+            why = (
+                why or f"revision {after.revision} in the db is inconsistent with the previous version of the same key"
+            )
+        deleted_at = by_lease.pop(kv.key, 0)
+        if deleted_at and not tombstone and kv.lease not in written.deleted.leases:
+            why = why or f"revision {deleted_at} in the db is a delete that matches no WAL entry"
+        if gap_start < main <= gap_end or main > max_revision:
+            pending_deletes.clear()
             continue
         if tombstone:
-            unplaced.append((main, kv.key))
+            pending_deletes.append((main, kv.key))
             if not written.deleted.wants(kv.key, 0):
                 by_lease[kv.key] = main
             continue
-        # A put that kept the value as it was leaves the same as the one before it: of such a key nobody knows which entry it was.
-        made_by = 0 if kv.key in written.kept else written.puts.get(hash((kv.key, kv.value, kv.lease)), 0)
-        if 0 < made_by <= until:
-            wrong = _not_deleted(written, made_by, until, unplaced)
-            why = why or (f"its revision {wrong} is a delete that no entry of the log made there" if wrong else "")
-            unplaced, until = [], made_by
+        # A put with ignore_value repeats the previous value, so such a key cannot be traced to one entry.
+        entry_index = 0 if kv.key in written.kept else written.puts.get(hash((kv.key, kv.value, kv.lease)), 0)
+        if 0 < entry_index <= until:
+            bad_revision = _not_deleted(written, entry_index, until, pending_deletes)
+            why = why or (
+                f"revision {bad_revision} in the db is a delete that matches no WAL entry at that position"
+                if bad_revision
+                else ""
+            )
+            pending_deletes, until = [], entry_index
         records += 1
         if kv.key not in written.kept and hash((kv.key, kv.value, kv.lease)) not in written.puts:
-            foreign += 1
-            why = why or f"its revision {main} is a write that no entry of the log made"
+            unmatched += 1
+            why = why or f"revision {main} in the db is a write that matches no WAL entry"
         elif sub and kv.key not in written.later:
-            why = (
-                why or f"its revision {main} numbers a write {sub}, and by the log that write comes first, as number 0"
-            )
+            why = why or f"a write at revision {main} has sub revision {sub} in the db, but 0 according to the WAL"
     for version in newer.values():
         if version.revision > facts.compact_revision and not _follows(version, None):
-            why = why or f"its revision {version.revision} is of a key that nobody made"
-    return Provenance(records, foreign, why, begin >= facts.revision, facts.revision - reach)
+            why = why or f"revision {version.revision} in the db changes a key that was never created"
+    return Provenance(records, unmatched, why, gap_start >= facts.revision, facts.revision - max_revision)
 
 
 def _not_deleted(written: _Written, first: int, last: int, deletes: Sequence[Tuple[int, bytes]]) -> int:
-    """The revision of the first of these deletes whose key none of the entries from ``first`` to ``last`` may have deleted, else
-    0."""
+    """Return the revision of the first delete that no entry from ``first`` to ``last`` could have performed, or 0."""
     if not deletes:
         return 0
-    places = slice(bisect_left(written.delete_indexes, first), bisect_right(written.delete_indexes, last))
-    wanted = _wanted(one for _, one in written.deletes[places])
+    window = slice(bisect_left(written.delete_indexes, first), bisect_right(written.delete_indexes, last))
+    wanted = _wanted(delete for _, delete in written.deletes[window])
     return next((main for main, key in deletes if not wanted.leases and not wanted.wants(key, 0)), 0)
 
 
 def _surely_above(facts: DbFacts, written: _Written) -> int:
-    """A revision behind which the log's last entries made all: some that they alone can have made, in their order, lie below.
-    Nobody knows without the keys whether a guarded write came about; that it did is seen by what it left."""
+    """Return a revision after which every record must have been written by the WAL's last entries.
+
+    The WAL alone does not show whether a conditional write succeeded, but the db's records do. The result is a revision
+    with several records at or below it that only those entries could have written, in the same order.
+    """
     hits: List[int] = []
     low, missed = facts.consistent_index, 0
     for main, _, tombstone, kv in _newest_first(facts):
@@ -353,7 +378,7 @@ def _surely_above(facts: DbFacts, written: _Written) -> int:
 
 
 class _Version(NamedTuple):
-    """Which one of its key a record is; ``deletes``: a tombstone."""
+    """The position of a record in its key's history."""
 
     revision: int
     created: int
@@ -362,10 +387,10 @@ class _Version(NamedTuple):
 
 
 def _follows(after: _Version, before: Optional[_Version]) -> bool:
-    """Whether a record is the next one of its key; ``None``: the key was not there. etcd deletes nothing that is not there."""
-    there = before is not None and not before.deletes
+    """Return whether ``after`` is a valid next version of ``before``, which is None if the key did not exist."""
+    existed = before is not None and not before.deletes
     if after.deletes:
-        return there
-    if before is None or not there:
+        return existed
+    if before is None or not existed:
         return after.created == after.revision and after.version == 1
     return after.created == before.created and after.version == before.version + 1

@@ -1,9 +1,9 @@
-"""Whether a log was begun when the db beside it had gone on further already.
+"""Detect a WAL that etcd created from scratch next to an existing db.
 
-A host that has lost its log and kept its db founds its cluster once more, where its configuration lets it. The first host of a
-kubeadm cluster does: it was configured with itself alone, so that even the ids are the old ones. What such a log holds etcd
-takes for applied until it comes to the db's index: it carries nothing out and answers no client (server.go,
-applyEntryNormal). So the log says nothing of the cluster's history.
+A member that lost its WAL but kept its db bootstraps the cluster again if its configuration allows. The first host of a
+kubeadm cluster does this, and even gets its old ids, because it is configured as the only initial member. Until the new
+WAL reaches the db's consistent index, etcd skips its entries as already applied and sends clients no response
+(server.go, applyEntryNormal). Such a WAL is not evidence of the cluster's history.
 """
 
 from typing import Set
@@ -18,12 +18,14 @@ from requorum.etcdfiles.wal import waldir
 from requorum.etcdfiles.wal.waldir import Log
 
 FEW = 10_000
-"""So many of a db's oldest records are looked at in a quick look."""
+"""The number of records to check, oldest first, when the db is not read in full."""
 
 
 def begun_anew(facts: DbFacts, log: Log, *, in_full: bool) -> bool:
-    """Whether a log begins with its cluster, ends before the db's index, and none of its writes is in the db. One that has only
-    lost its end is seen by its first writes: the oldest records of the db are theirs."""
+    """Return whether a WAL starts at index 1, ends before the db's consistent index, and has no write that is in the db.
+
+    A WAL that merely lost its tail does not qualify, because its first writes match the db's oldest records.
+    """
     end = max([log.last[1], *(last for _, last in log.unreadable.runs)])
     if facts.damage or not log.runs or log.runs[0].first != 1 or end >= facts.consistent_index:
         return False

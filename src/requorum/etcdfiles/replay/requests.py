@@ -1,7 +1,7 @@
-"""What a log entry asks of the store: etcd's InternalRaftRequest (raft_internal.proto), as far as it changes keys.
+"""Decode the parts of etcd's InternalRaftRequest (raft_internal.proto) that affect keys.
 
-Trap: 3.4 and 3.5 also log raw v2 requests (a member publishing its URLs); their field 2 is a string where an
-InternalRaftRequest has a message, so an entry is looked at for that first.
+etcd 3.4 and 3.5 also write raw v2 requests to the WAL, for example when a member publishes its URLs. Their field 2 is a
+string instead of a message, so each entry is checked for that first.
 """
 
 from dataclasses import dataclass
@@ -18,7 +18,7 @@ _V2_METHODS = (b"GET", b"PUT", b"POST", b"DELETE", b"QGET", b"SYNC", b"HEAD")
 
 @dataclass(frozen=True)
 class Put:
-    """Write one key."""
+    """A request to write one key."""
 
     key: bytes
     value: bytes
@@ -29,13 +29,13 @@ class Put:
 
 @dataclass(frozen=True)
 class DeleteRange:
-    """Delete one key (no end) or a range."""
+    """A request to delete a key range, or a single key if ``end`` is empty."""
 
     key: bytes
     end: bytes
 
     def covers(self, key: bytes) -> bool:
-        """Return whether ``key`` is in the range. An end of ``\\0`` means "no end"."""
+        """Return whether ``key`` is in the range. A range that ends at ``\\0`` has no upper bound."""
         if not self.end:
             return key == self.key
         return self.key <= key and (self.end == b"\0" or key < self.end)
@@ -43,7 +43,7 @@ class DeleteRange:
 
 @dataclass(frozen=True)
 class Range:
-    """A read inside a transaction; one at a revision that is gone or not there yet fails the whole transaction."""
+    """A read inside a transaction. Reading a compacted or future revision fails the whole transaction."""
 
     revision: int
     key: bytes = b""
@@ -52,7 +52,7 @@ class Range:
 
 @dataclass(frozen=True)
 class Compare:
-    """One guard of a transaction."""
+    """A condition of a transaction."""
 
     result: int
     target: int
@@ -64,7 +64,7 @@ class Compare:
 
 @dataclass(frozen=True)
 class Txn:
-    """A guarded transaction."""
+    """A transaction, with its conditions and its success and failure branches."""
 
     compares: Tuple[Compare, ...]
     success: Tuple["Op", ...]
@@ -73,7 +73,7 @@ class Txn:
 
 @dataclass(frozen=True)
 class Grant:
-    """A new lease; ``ttl`` in seconds."""
+    """A request to grant a lease. ``ttl`` is in seconds."""
 
     lease: int
     ttl: int = 0
@@ -81,28 +81,28 @@ class Grant:
 
 @dataclass(frozen=True)
 class Revoke:
-    """The end of a lease and of the keys attached to it."""
+    """A request to revoke a lease and delete its keys."""
 
     lease: int
 
 
 @dataclass(frozen=True)
 class Compaction:
-    """Old revisions are dropped; no new one is made."""
+    """A request to discard old revisions. It does not create a revision."""
 
     revision: int
 
 
 @dataclass(frozen=True)
 class AlarmChange:
-    """An alarm raised or disarmed: while NOSPACE stands, writes are refused."""
+    """A request to raise or disarm an alarm. etcd rejects writes while a NOSPACE alarm is active."""
 
     raised: bool
 
 
 @dataclass(frozen=True)
 class Other:
-    """A request that changes no key. ``membership`` ones speak of members and mean nothing to another cluster."""
+    """A request that changes no key. ``membership`` marks requests about members, which do not apply to another cluster."""
 
     what: str
     membership: bool
@@ -122,7 +122,7 @@ MAX_NESTING = 32
 
 
 def request_of(entry: Entry) -> Request:
-    """The request that a normal entry carries; raises WireError when it cannot be read."""
+    """Decode the request in a WAL entry. Raises WireError if it is malformed."""
     if entry.type != messages.ENTRY_NORMAL:
         return Other("configuration change", True)
     if not entry.data:
@@ -164,12 +164,12 @@ def _request(number: int, body: bytes) -> Optional[Request]:
     return None
 
 
-def _number(body: bytes, wanted: int) -> int:
-    out = 0
+def _number(body: bytes, field_number: int) -> int:
+    result = 0
     for number, _, value in protowire.fields(body):
-        if number == wanted:
-            out = signed(as_int(value))
-    return out
+        if number == field_number:
+            result = signed(as_int(value))
+    return result
 
 
 def _range(body: bytes) -> Range:
@@ -204,7 +204,7 @@ def _delete(body: bytes) -> DeleteRange:
 
 def _txn(body: bytes, depth: int) -> Txn:
     if depth == 0:
-        raise WireError("transactions nested too deep")
+        raise WireError("transactions are nested too deeply")
     compares: List[Compare] = []
     branches: Tuple[List[Op], List[Op]] = ([], [])
     for number, _, value in protowire.fields(body):

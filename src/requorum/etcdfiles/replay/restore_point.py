@@ -19,22 +19,22 @@ Change = Tuple[bytes, Optional[bytes]]
 
 
 def at_least(db: str, revision: int, applied: Sequence[Entry]) -> int:
-    """Return a lower bound of the revision before ``applied``, the entries that took the db to ``revision``.
+    """Return a lower bound on the db's revision before it applied the entries in ``applied`` and reached ``revision``.
 
     The db may have advanced since. Returns 0 if etcd reused its pages during the read.
     """
     writes = set(simulate.count_at_most(applied))
     with Bolt(db) as bolt:
         records = _records(bolt)
-        found, change = next(records, (0, None))
+        current, change = next(records, (0, None))
         for entry in reversed(applied):
-            while found > revision:
-                newer, (found, change) = found, next(records, (0, None))
-                if found > newer:
+            while current > revision:
+                newer, (current, change) = current, next(records, (0, None))
+                if current > newer:
                     return 0
-            if found == revision and change is None:
+            if current == revision and change is None:
                 break
-            if entry.index in writes and (found < revision or change is None or _may_have_written(entry, change)):
+            if entry.index in writes and (current < revision or change is None or _may_have_written(entry, change)):
                 revision -= 1
     return max(revision, 0)
 

@@ -1,12 +1,14 @@
-"""How many revisions a log adds to a db, computed without running etcd.
+"""Compute how many revisions a WAL adds to a db, without running etcd.
 
-The rules are those of etcd's applier (server/etcdserver/apply.go, mvcc/kvstore_txn.go): a request that changes at least
-one key adds exactly one revision. A put always does, unless its lease is not known or it keeps the value of a key that
-is not there; a delete does when keys were there; a transaction when the branch its guards choose changed something; a
-lease's end when keys were attached. Compactions, grants and a new leader's entry add none.
+A request that changes at least one key adds exactly one revision (server/etcdserver/apply.go, mvcc/kvstore_txn.go):
 
-What is needed of the db are the live keys that the log touches: :func:`keys_wanted` names them, a full reading
-(:mod:`requorum.etcdfiles.mvcc.verify`) brings them. Without them :func:`count_at_most` bounds the count.
+- A put adds one, unless its lease is unknown or it reuses the value or lease of a key that does not exist.
+- A delete or a lease revocation adds one if it removes any key.
+- A transaction adds one if the branch that its conditions select changes a key.
+- Compactions, lease grants and a new leader's no-op add none.
+
+An exact count needs the live keys that the entries touch. :func:`required_keys` selects them, and
+:mod:`requorum.etcdfiles.mvcc.verify` reads them. Without them, :func:`possible_writes` gives an upper bound.
 """
 
 from dataclasses import dataclass, field
@@ -31,17 +33,18 @@ from requorum.etcdfiles.replay.requests import (
 )
 
 NO_END = b"\0"
-AUTH_DOUBT = "upper bound: authentication may have denied some of the writes in the WAL"
+AUTH_DOUBT = "upper bound: etcd's permission checks may have denied some of the writes in the WAL"
 MAX_LEASE_TTL = 9_000_000_000
-"""Seconds; a longer lease is refused (lease/lessor.go)."""
+"""The longest lease TTL that etcd accepts, in seconds (lease/lessor.go)."""
 
 
 @dataclass(frozen=True)
 class Outcome:
-    """What applying a run of entries comes to.
+    """The result of applying a sequence of entries.
 
-    ``revision`` is the store's after the last entry; ``writes`` the indexes of the entries that add a revision, in
-    order. ``doubts`` are reasons why the count may be less than it says: it is exact when there are none.
+    - ``revision``: the store's revision after the last entry.
+    - ``writes``: the indexes of the entries that add a revision, in order.
+    - ``doubts``: the reasons why the true revision may be lower. The result is exact if there are none.
     """
 
     revision: int
@@ -50,12 +53,12 @@ class Outcome:
 
     @property
     def exact(self) -> bool:
-        """Whether the count is proven."""
+        """Whether the revision is exact rather than an upper bound."""
         return not self.doubts
 
 
 def keys_wanted(entries: Iterable[Entry]) -> KeysWanted:
-    """The live keys that decide what these entries change. Entries that cannot be read are passed over."""
+    """Return a filter for the live keys needed to simulate ``entries``. Malformed entries are skipped."""
     wanted = KeysWanted()
     ranges: List[Tuple[bytes, bytes]] = []
     for entry in entries:
@@ -92,26 +95,29 @@ def _collect(request: Union[Request, Op], wanted: KeysWanted, ranges: List[Tuple
                 ranges.append((compare.key, compare.end))
             else:
                 wanted.keys.add(compare.key)
-        for one in (*request.success, *request.failure):
-            _collect(one, wanted, ranges)
+        for operation in (*request.success, *request.failure):
+            _collect(operation, wanted, ranges)
 
 
 def count_at_most(entries: Sequence[Entry]) -> Tuple[int, ...]:
-    """The indexes of all entries that could add a revision: an upper bound that needs nothing but the log."""
-    found = []
+    """Return the indexes of all entries that could add a revision. This gives an upper bound without reading the db."""
+    indexes = []
     for entry in entries:
         try:
             request = requests.request_of(entry)
         except WireError:
-            found.append(entry.index)
+            indexes.append(entry.index)
             continue
         if isinstance(request, (Put, DeleteRange, Revoke)) or (isinstance(request, Txn) and _may_write(request)):
-            found.append(entry.index)
-    return tuple(found)
+            indexes.append(entry.index)
+    return tuple(indexes)
 
 
 def puts_only(entries: Sequence[Entry]) -> bool:
-    """Whether every entry is a plain put without a lease (or changes no key): then the bound is exact."""
+    """Return whether every write is a plain put without a lease, and no entry concerns alarms or authentication.
+
+    If so, :func:`possible_writes` is exact.
+    """
     for entry in entries:
         try:
             request = requests.request_of(entry)
@@ -127,8 +133,7 @@ def puts_only(entries: Sequence[Entry]) -> bool:
 
 
 def may_refuse(request: Request) -> bool:
-    """Whether etcd may refuse writes from here on, or has before: while an alarm is raised (NOSPACE), or to whom users and
-    roles forbid them."""
+    """Return whether a request concerns alarms or authentication, so that etcd may reject writes before or after it."""
     return isinstance(request, AlarmChange) or request == requests.Other("auth", False)
 
 
@@ -141,10 +146,10 @@ def _may_write(txn: Txn) -> bool:
 
 @dataclass
 class Store:
-    """The live keys and leases that matter, and the revision they stand at.
+    """A simulated MVCC store with a revision, leases, and only the live keys that the replay needs.
 
-    Once there are ``doubts`` the keys are unknown: after one refused write, a transaction condition that fails here may have held
-    in etcd. From then on every entry that may write counts as a write, so that the revision stays an upper bound.
+    Once ``doubts`` is not empty, the keys are unreliable: after a rejected write, a transaction condition that fails
+    here may have succeeded in etcd. Every entry that could write then counts, so the revision stays an upper bound.
     """
 
     revision: int
@@ -153,10 +158,10 @@ class Store:
     leases: Set[int]
     doubts: List[str] = field(default_factory=list)
     policy: Optional[permissions.Policy] = None
-    """Who may write what, if authentication is enabled."""
+    """The users' permissions, if authentication is enabled."""
 
     def apply(self, entries: Iterable[Entry]) -> Outcome:
-        """Apply entries in order; changes this store."""
+        """Apply entries to this store in order, and return the result."""
         writes = []
         for entry in entries:
             before = self.revision
@@ -164,7 +169,7 @@ class Store:
                 self.entry(entry)
             except WireError as err:
                 self.revision += 1
-                self.doubt(f"entry {entry.index} cannot be read ({err})")
+                self.doubt(f"WAL entry {entry.index} cannot be decoded ({err})")
             if self.revision > before:
                 writes.append(entry.index)
         return Outcome(self.revision, tuple(writes), tuple(self.doubts))
@@ -208,7 +213,7 @@ class Store:
             if request.revision <= self.revision:
                 self.compact_revision = max(self.compact_revision, request.revision)
         elif isinstance(request, AlarmChange):
-            self.doubt("an alarm was raised or disarmed on the way: some writes may have been refused")
+            self.doubt("the WAL raises or disarms an alarm, so etcd may have rejected some writes")
         elif isinstance(request, requests.Other) and request.what == "auth":
             self.doubt(AUTH_DOUBT)
 
@@ -218,7 +223,7 @@ class Store:
         return (put.ignore_value or put.ignore_lease) and put.key not in self.keys
 
     def txn_fails(self, txn: Txn) -> bool:
-        """etcd checks all operations of the chosen branches first; one that cannot be done fails the whole."""
+        """Return whether etcd rejects a transaction because an operation in a selected branch is invalid."""
         for request in self.branch(txn):
             if isinstance(request, Put) and self.put_fails(request):
                 return True
@@ -234,7 +239,7 @@ class Store:
         return txn.success if all(self.holds(compare) for compare in txn.compares) else txn.failure
 
     def write(self, operations: Sequence[Op]) -> None:
-        """Carry out operations as one revision; guards of nested transactions look at the state before all of it."""
+        """Apply operations as one revision. Conditions of nested transactions see the state before any operation."""
         plan: List[Union[Put, DeleteRange]] = []
         self.flatten(operations, plan)
         main = self.revision + 1
@@ -278,10 +283,13 @@ class Store:
     def matching(self, key: bytes, end: bytes) -> List[bytes]:
         if not end:
             return [key] if key in self.keys else []
-        return [one for one in self.keys if key <= one and (end == NO_END or one < end)]
+        return [name for name in self.keys if key <= name and (end == NO_END or name < end)]
 
     def holds(self, compare: Compare) -> bool:
-        """One guard (apply.go, applyCompare): on a range every key must satisfy it; a value guard needs a key."""
+        """Evaluate a transaction condition as etcd does (apply.go, applyCompare).
+
+        Every key in a range must satisfy the condition. A comparison of values fails if no key exists.
+        """
         pairs = [self.keys[key] for key in self.matching(compare.key, compare.end)]
         if not pairs:
             if compare.target == requests.BY_VALUE:
@@ -313,9 +321,9 @@ def _compare(compare: Compare, kv: Optional[KeyValue]) -> bool:
 
 
 def written_by(request: Request) -> List[Tuple[Tuple[bool, bytes, bytes], ...]]:
-    """The sets of (is delete, key, value) that a request may leave behind, one for each way its guards can go.
+    """Return the changes that a request could make, as one group of (is delete, key, value) per transaction branch.
 
-    A delete of a range or of a lease's keys cannot be told from the request alone: it gives no set.
+    Outcomes that the request alone does not determine, such as range deletes and lease revocations, are omitted.
     """
     if isinstance(request, Put):
         return [] if request.ignore_value else [((False, request.key, request.value),)]
@@ -327,12 +335,12 @@ def written_by(request: Request) -> List[Tuple[Tuple[bool, bytes, bytes], ...]]:
 
 
 def _branch_writes(branch: Sequence[Op]) -> List[Tuple[Tuple[bool, bytes, bytes], ...]]:
-    out: List[Tuple[bool, bytes, bytes]] = []
+    changes: List[Tuple[bool, bytes, bytes]] = []
     for request in branch:
         if isinstance(request, Range):
             continue
         sets = written_by(request) if isinstance(request, (Put, DeleteRange)) else []
         if not sets:
             return []
-        out += sets[0]
-    return [tuple(out)] if out else []
+        changes += sets[0]
+    return [tuple(changes)] if changes else []
