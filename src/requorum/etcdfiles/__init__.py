@@ -1,6 +1,6 @@
-"""etcd's files read offline, and written anew where a recovery needs it: bbolt, MVCC, WAL and .snap.
+"""Read etcd's files offline (bbolt, MVCC, WAL and .snap), and write the new files that a recovery needs.
 
-Nothing here takes a lock, follows a pointer it has not checked, or writes to a file that etcd owns. The package needs
-only Python 3.8 and its standard library (``crc32c`` makes it faster), because it is also sent to hosts. It imports
-nothing else of requorum and raises only :class:`~requorum.etcdfiles.faults.EtcdFileError`.
+This package never takes a lock, follows an unchecked pointer, or writes to a file that etcd owns. It runs on the hosts,
+so it needs only Python 3.8 and the standard library (``crc32c`` makes it faster), and imports no other part of
+requorum. It reports unusable files with :class:`~requorum.etcdfiles.faults.EtcdFileError`.
 """

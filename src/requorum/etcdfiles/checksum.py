@@ -10,7 +10,7 @@ Buffer = Union[bytes, bytearray, memoryview]
 
 
 _CASTAGNOLI = 0x82F63B78
-"""The polynomial, its highest power left out, the lowest bit the highest power."""
+"""The CRC-32C polynomial in reversed bit order, without its highest term."""
 
 
 def _make_table() -> List[int]:
@@ -26,7 +26,7 @@ _TABLE = _make_table()
 
 
 def crc32c_python(data: Buffer, seed: int = 0) -> int:
-    """CRC-32C of ``data``, going on from ``seed``: the plain way, for hosts without the fast library."""
+    """Compute the CRC-32C of ``data``, continuing from ``seed``. This is the fallback for hosts without the C library."""
     crc = seed ^ 0xFFFFFFFF
     table = _TABLE
     for byte in bytes(data):
@@ -39,18 +39,18 @@ def _from_package() -> Optional[Callable[..., int]]:
         from crc32c import crc32c as fast
     except ImportError:
         return None
-    chosen: Callable[..., int] = fast
-    return chosen
+    function: Callable[..., int] = fast
+    return function
 
 
 def _sent(name: str) -> bytes:
-    """A file of the zip that this module was sent in; raises AttributeError or OSError where there is none."""
+    """Read a file from the zip bundle that contains this module. Raises AttributeError or OSError if either is missing."""
     loader = globals()["__loader__"]
     return bytes(loader.get_data(f"{loader.archive}/requorum/{name}"))
 
 
 def _library() -> str:
-    """A path of the package's library that was sent along; it lies in memory."""
+    """Copy the bundled crc32c library to an in-memory file, and return its path."""
     raw, fd = _sent("libcrc32c.so"), os.memfd_create("crc32c")
     with open(fd, "wb", closefd=False) as file:
         file.write(raw)
@@ -58,8 +58,10 @@ def _library() -> str:
 
 
 def _from_extension() -> Optional[Callable[..., int]]:
-    """That library as the extension module that it is, where this Python is of the kind that it was built for: a call takes a
-    third of the time that it takes through ctypes."""
+    """Load the bundled crc32c library as an extension module, if it was built for this Python's ABI.
+
+    Calling the extension takes a third of the time of a ctypes call.
+    """
     try:
         if _sent("libcrc32c.suffix").decode() != importlib.machinery.EXTENSION_SUFFIXES[0]:
             return None
@@ -68,14 +70,14 @@ def _from_extension() -> Optional[Callable[..., int]]:
             importlib.machinery.ModuleSpec(loader.name, loader, origin=loader.path)
         )
         loader.exec_module(module)
-        chosen: Callable[..., int] = module.crc32c
+        function: Callable[..., int] = module.crc32c
     except (AttributeError, ImportError, OSError):
         return None
-    return chosen
+    return function
 
 
 def _from_library() -> Optional[Callable[..., int]]:
-    """The same library's C function; it is called past Python's own interface, so any Python of this kind of machine may."""
+    """Load the bundled crc32c library through ctypes, which works with any Python on the same architecture."""
     try:
         library = ctypes.CDLL(_library())
         if library._crc32c_intel_probe():
@@ -100,13 +102,13 @@ def _choose() -> Callable[..., int]:
 
 
 crc32c: Callable[..., int] = _choose()
-"""CRC-32C of a buffer, going on from an earlier value: ``crc32c(data, seed)``."""
+"""The fastest available CRC-32C function. ``crc32c(data, seed)`` continues from the checksum ``seed``."""
 
 
 def crc32c_joined(first: int, second: int, size: int) -> int:
-    """CRC-32C of two runs of bytes one behind the other, from those of each; the second run has ``size`` bytes.
+    """Return the CRC-32C of two concatenated buffers, given the CRC of each and the ``size`` of the second in bytes.
 
-    The first one's is multiplied by x to the power of 8 * size, modulo the polynomial.
+    The first CRC is multiplied by x ** (8 * size), modulo the polynomial.
     """
     power, square = 1 << 31, 1 << 23  # 1, and x to the power of 8
     while size:
@@ -117,17 +119,17 @@ def crc32c_joined(first: int, second: int, size: int) -> int:
     return _product(power, first) ^ second
 
 
-def _product(one: int, other: int) -> int:
-    out = 0
+def _product(left: int, right: int) -> int:
+    product = 0
     for bit in range(31, -1, -1):
-        if one >> bit & 1:
-            out ^= other
-        other = (other >> 1) ^ _CASTAGNOLI if other & 1 else other >> 1
-    return out
+        if left >> bit & 1:
+            product ^= right
+        right = (right >> 1) ^ _CASTAGNOLI if right & 1 else right >> 1
+    return product
 
 
 def fnv1a64(data: Buffer) -> int:
-    """FNV-1a, 64 bit: bbolt's meta page checksum."""
+    """Compute the 64-bit FNV-1a hash, which bbolt uses as the checksum of a meta page."""
     value = 0xCBF29CE484222325
     for byte in bytes(data):
         value = ((value ^ byte) * 0x100000001B3) & 0xFFFFFFFFFFFFFFFF

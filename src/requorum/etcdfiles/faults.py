@@ -1,4 +1,4 @@
-"""What can be wrong with a file: one error for "cannot be read at all", one value for each damaged place in it."""
+"""Errors for unusable files, records of damage within a file, and functions for reading past bad sectors and holes."""
 
 import contextlib
 import errno
@@ -9,19 +9,19 @@ from dataclasses import dataclass
 from typing import Literal, Optional, Set
 
 BAD_SECTOR = (errno.EIO, errno.ENODATA, errno.EBADMSG, getattr(errno, "EUCLEAN", errno.EIO))
-"""What reading says of a bad sector, and of a block whose checksum or whose place the file system finds wrong."""
+"""The errno values for a bad sector, and for a block whose checksum or location the file system finds corrupt."""
 BLOCK = 4096
-"""Files are read by the kernel in pages: one bad sector costs a page."""
+"""The size of a kernel page. The kernel reads whole pages, so one bad sector makes a whole page unreadable."""
 MOST_BAD_BLOCKS = 1024
 MOST_BAD_SECONDS = 120.0
-"""So many blocks of a file are stepped over, and so long is waited for them: a disk may take half a minute for each."""
+"""The maximum total time to spend on one file's bad blocks. A disk can take 30 seconds to fail each read."""
 
 
 FileErrorCode = Literal["absent", "empty", "invalid", "denied", "io-error", "changed", "no-python", "failed"]
 
 
 def code_of_errno(number: Optional[int]) -> FileErrorCode:
-    """Classify an errno. Only ENOENT proves that nothing is there."""
+    """Classify an errno. Only ENOENT proves that the file does not exist."""
     if number == errno.ENOENT:
         return "absent"
     if number in (errno.EACCES, errno.EPERM):
@@ -32,7 +32,7 @@ def code_of_errno(number: Optional[int]) -> FileErrorCode:
 
 
 class EtcdFileError(Exception):
-    """A file that cannot be used for what was asked of it. The message names the file and the reason."""
+    """An etcd file cannot be used for the requested operation. The message gives the path and the reason."""
 
     def __init__(self, path: str, why: str, cause: FileErrorCode = "invalid") -> None:
         super().__init__(f"{path}: {why}")
@@ -42,20 +42,20 @@ class EtcdFileError(Exception):
 
     @property
     def cause(self) -> FileErrorCode:
-        """The code of the OSError that it was raised from, else the one that was given."""
+        """The error code, derived from the underlying OSError if there is one, and otherwise as passed to the constructor."""
         return code_of_errno(self.__cause__.errno) if isinstance(self.__cause__, OSError) else self._cause
 
 
 class Unreadable(EtcdFileError):
-    """A place in a file that the disk does not give back."""
+    """Part of a file cannot be read because of a bad sector or file system corruption."""
 
 
 @dataclass(frozen=True)
 class Damage:
-    """One damaged place.
+    """A damaged location in a file.
 
-    ``offset`` is in bytes from the start of the file; ``index`` is the raft index of the record that is damaged, as
-    far as it can be told, ``None`` where the damage is not to a log entry.
+    ``offset`` is in bytes from the start of the file. ``index`` is the best estimate of the damaged entry's raft index,
+    or None if the damage is not in a WAL entry.
     """
 
     path: str
@@ -66,7 +66,7 @@ class Damage:
 
 
 def open_regular(path: str, flags: int) -> int:
-    """An opener that waits for nobody: a pipe or a device is refused, not read."""
+    """Open a regular file without blocking, and reject pipes and devices. Pass this as the ``opener`` of ``open``."""
     fd = os.open(path, flags | os.O_NONBLOCK)
     if not stat.S_ISREG(os.fstat(fd).st_mode):
         os.close(fd)
@@ -75,8 +75,10 @@ def open_regular(path: str, flags: int) -> int:
 
 
 def next_data(fd: int, offset: int) -> Optional[int]:
-    """Where the first byte from ``offset`` on lies that may not be zero; ``None`` where only holes and allocated space follow,
-    which read as zeroes. The file's position is moved."""
+    """Return the first offset at or after ``offset`` that may hold nonzero data. Moves the file position.
+
+    Return None if only holes and preallocated space follow.
+    """
     try:
         return max(offset, os.lseek(fd, offset, os.SEEK_DATA))
     except OSError as err:
@@ -84,16 +86,16 @@ def next_data(fd: int, offset: int) -> Optional[int]:
 
 
 def advise(fd: int, advice: Literal["WILLNEED", "DONTNEED"], offset: int = 0, size: int = 0) -> None:
-    """Give the page cache a hint about a file, if the system takes hints. macOS does not."""
+    """Give the page cache a hint about a file. Does nothing on systems without ``posix_fadvise``, such as macOS."""
     with contextlib.suppress(AttributeError, OSError):
         os.posix_fadvise(fd, offset, size, getattr(os, f"POSIX_FADV_{advice}"))
 
 
 def end_of_data(fd: int) -> int:
-    """Return an offset after which the file has only holes and allocated space. Moves the file's position.
+    """Return an offset after which the file has only holes and preallocated space. Moves the file position.
 
-    Call it before reading. ext4 and XFS report allocated space as data once it is in the page cache, so a reader that only asks
-    :func:`next_data` follows the kernel's readahead through all 64 MB of a WAL segment (measured).
+    Call this before reading. In measurements, ext4 and XFS report preallocated space as data once it is in the page
+    cache. A reader that uses only :func:`next_data` thus follows the kernel's readahead through a whole 64 MB segment.
     """
     try:
         hole = os.lseek(fd, 0, os.SEEK_HOLE)
@@ -103,7 +105,7 @@ def end_of_data(fd: int) -> int:
 
 
 class BadBlocks:
-    """The blocks of one file that the disk does not give back, by where they begin, and how long it took to find out."""
+    """The start offsets of a file's unreadable blocks, and the time spent on the failed reads."""
 
     def __init__(self) -> None:
         self.starts: Set[int] = set()
@@ -111,38 +113,40 @@ class BadBlocks:
 
     @property
     def too_many(self) -> bool:
-        """Whether it is not worth going on: such a disk is gone."""
+        """Whether the bad blocks have exhausted the count or time limit, so that reading should stop."""
         return len(self.starts) >= MOST_BAD_BLOCKS or self.seconds > MOST_BAD_SECONDS
 
     def add(self, start: int, began: float) -> None:
-        """Another one; it was asked for at ``began`` (monotonic)."""
+        """Record a bad block at offset ``start``. ``read_started`` is the monotonic time at which the failed read began."""
         self.starts.add(start)
         self.seconds += time.monotonic() - began
 
 
 def read_past(fd: int, size: int, offset: int, bad: BadBlocks) -> bytes:
-    """``size`` bytes at ``offset``, or fewer at the end of the file. What the disk does not give back is 0xFF instead: neither
-    a record nor the zeroes behind the last one. Its blocks are added to ``bad``, and are not tried again.
+    """Read up to ``size`` bytes at ``offset``, filling unreadable blocks with 0xFF.
 
-    Raises OSError for any other error, and where there are too many bad blocks.
+    The filler cannot be mistaken for a record or for the zeros at the end of a WAL. Unreadable blocks are added to
+    ``bad_blocks`` and never retried. Raises OSError on any other error, or if there are too many bad blocks.
     """
-    out = b""
-    while len(out) < size:
-        position = offset + len(out)
-        block, room = position // BLOCK * BLOCK, size - len(out)
-        piece = b""
+    data = b""
+    while len(data) < size:
+        position = offset + len(data)
+        block, remaining = position // BLOCK * BLOCK, size - len(data)
+        chunk = b""
         if block not in bad.starts:
-            began = time.monotonic()
+            read_started = time.monotonic()
             try:
-                piece = os.pread(fd, min([one - position for one in bad.starts if one > position] + [room]), position)
+                chunk = os.pread(
+                    fd, min([start - position for start in bad.starts if start > position] + [remaining]), position
+                )
             except OSError as err:
                 if err.errno not in BAD_SECTOR or bad.too_many:
                     raise
-                bad.add(block, began)
+                bad.add(block, read_started)
             else:
-                if not piece:
+                if not chunk:
                     break
         if block in bad.starts:
-            piece = b"\xff" * min(block + BLOCK - position, room)
-        out = out + piece if out else piece
-    return out
+            chunk = b"\xff" * min(block + BLOCK - position, remaining)
+        data = data + chunk if data else chunk
+    return data

@@ -1,8 +1,8 @@
-"""Work that is shared out to forks: the threads of one Python take turns on one processor, processes do not.
+"""Run CPU-bound tasks in forked processes, because the GIL keeps threads from running in parallel.
 
-A fork begins with the caller's memory as it is, and hands one value back through a pipe. It cannot be a burden to anybody:
-it keeps no file open but those it is given (a host's lock is free as soon as whoever holds it ends), it leaves ^C to its
-parent, and it ends when its parent has died, or when it takes longer than anything that is worth waiting for.
+A child inherits the caller's memory and returns one value through a pipe. It closes every file that it was not told to
+keep, so it cannot hold a host's lock after the owner exits. It leaves Ctrl-C to its parent. It exits when it finds that
+its parent has died, or when it exceeds the time limit.
 """
 
 import contextlib
@@ -13,12 +13,12 @@ from typing import Any, Callable, Collection, Iterator, List, NamedTuple, Sequen
 
 LIMIT_SECONDS = 900
 MOST = 4
-"""So many processes work at a file at most: its host has other things to do."""
+"""The maximum number of processes that read one file, to leave CPU time for the host's other work."""
 _LENGTH = 8
 
 
 class Failed(Exception):
-    """A fork could not be made, died, or took too long. Why does not matter: the caller can do the work itself."""
+    """A child process failed to start, died or timed out. In each case the caller can do the work itself."""
 
 
 class _Fork(NamedTuple):
@@ -27,16 +27,16 @@ class _Fork(NamedTuple):
 
 
 def processors() -> int:
-    """How many processes can work at the same time. One on macOS, where a fork without exec is not safe."""
+    """Return the number of processes to use. This is 1 on macOS, where fork without exec is unsafe."""
     return min(len(os.sched_getaffinity(0)), MOST) if hasattr(os, "sched_getaffinity") else 1
 
 
 @contextlib.contextmanager
 def beside(tasks: Sequence[Callable[[], object]], keep: Collection[int]) -> Iterator[Callable[[], List[Any]]]:
-    """Begin each task in a fork of its own, which keeps the files in ``keep`` open.
+    """Start each task in its own child process, which keeps the file descriptors in ``keep`` open.
 
-    What this yields waits for their results, in the order of the tasks; it raises :class:`Failed` when one has none. All
-    forks have ended when the block is left, however that is.
+    Yields a function that waits for the results and returns them in task order, or raises :class:`ForkError`. All
+    children are killed and reaped when the ``with`` block exits.
     """
     running: List[_Fork] = []
     try:
@@ -53,26 +53,26 @@ def beside(tasks: Sequence[Callable[[], object]], keep: Collection[int]) -> Iter
 
 def _begun(task: Callable[[], object], keep: Collection[int]) -> _Fork:
     try:
-        ours, theirs = os.pipe()
+        read_end, write_end = os.pipe()
     except OSError as err:
         raise Failed(str(err)) from err
-    # A handler of the caller's that ran in the fork would act for both.
-    before = signal.pthread_sigmask(signal.SIG_BLOCK, signal.valid_signals())
+    # Block signals, so that the parent's handlers never run in the child.
+    old_mask = signal.pthread_sigmask(signal.SIG_BLOCK, signal.valid_signals())
     try:
         pid = os.fork()
         if pid == 0:
-            _work(task, {*keep, theirs}, theirs)
+            _work(task, {*keep, write_end}, write_end)
     except OSError as err:
-        os.close(ours)
+        os.close(read_end)
         raise Failed(str(err)) from err
     finally:
-        signal.pthread_sigmask(signal.SIG_SETMASK, before)
-        os.close(theirs)
-    return _Fork(pid, ours)
+        signal.pthread_sigmask(signal.SIG_SETMASK, old_mask)
+        os.close(write_end)
+    return _Fork(pid, read_end)
 
 
 def _work(task: Callable[[], object], keep: Collection[int], pipe: int) -> None:
-    """The whole life of a fork. It never returns: the caller's code behind it is not for two."""
+    """Run a task in the child, write its result to ``pipe``, and exit without returning to the parent's code."""
     try:
         signal.set_wakeup_fd(-1)
         for number in (signal.SIGTERM, signal.SIGHUP, signal.SIGALRM):
@@ -92,15 +92,15 @@ def _work(task: Callable[[], object], keep: Collection[int], pipe: int) -> None:
 
 
 def _close_all_but(keep: Collection[int]) -> None:
-    nothing = os.open(os.devnull, os.O_RDWR)
+    null_fd = os.open(os.devnull, os.O_RDWR)
     for name in os.listdir("/proc/self/fd"):
         fd = int(name)
-        if fd in keep or fd == nothing:
+        if fd in keep or fd == null_fd:
             continue
         if fd <= 2:
-            os.dup2(nothing, fd)
+            os.dup2(null_fd, fd)
         else:
-            with contextlib.suppress(OSError):  # the one that the folder was read through
+            with contextlib.suppress(OSError):  # the descriptor that listdir used is already closed
                 os.close(fd)
 
 
@@ -109,5 +109,5 @@ def _result(fork: _Fork) -> Any:
         length = int.from_bytes(file.read(_LENGTH), "big")
         raw = file.read()
     if not length or len(raw) != length:
-        raise Failed("a fork ended before it was done")
-    return pickle.loads(raw)  # noqa: S301 - written by this very program
+        raise Failed("a child process exited without returning a result")
+    return pickle.loads(raw)  # noqa: S301 - written by our own child process

@@ -1,7 +1,7 @@
-"""The raft and MVCC messages found on an etcd disk, as values.
+"""Encode and decode the raft and MVCC protobuf messages that etcd stores on disk.
 
-Field numbers are those of raftpb/raft.proto, walpb/record.proto, mvccpb/kv.proto and etcdserverpb/*.proto of v3.5.30;
-3.4 and 3.6 have the same. All ``decode_*`` functions raise :class:`~requorum.etcdfiles.protowire.WireError`.
+Field numbers come from raftpb/raft.proto, walpb/record.proto, mvccpb/kv.proto and etcdserverpb/*.proto in v3.5.30, and
+are the same in 3.4 and 3.6. All ``decode_*`` functions raise :class:`~requorum.etcdfiles.protowire.WireError`.
 """
 
 import json
@@ -30,7 +30,7 @@ class Entry:
 
 @dataclass(frozen=True)
 class HardState:
-    """raft's durable vote. ``commit`` lags what clients were told: it is not flushed on its own."""
+    """Raft's persistent state. ``commit`` can lag acknowledged writes, because a change to it alone is not synced to disk."""
 
     term: int
     vote: int
@@ -48,7 +48,7 @@ class ConfState:
 
 @dataclass(frozen=True)
 class SnapshotMark:
-    """A WAL record that names a .snap file by its (index, term)."""
+    """A WAL snapshot record (walpb.Snapshot), which identifies a .snap file by index and term."""
 
     index: int
     term: int
@@ -57,7 +57,7 @@ class SnapshotMark:
 
 @dataclass(frozen=True)
 class ConfChange:
-    """A change of one member. ``context`` is etcd's JSON of the member that is added or updated."""
+    """A membership change for one member. ``context`` is etcd's JSON description of the added or updated member."""
 
     type: int
     node_id: int
@@ -67,7 +67,7 @@ class ConfChange:
 
 @dataclass(frozen=True)
 class KeyValue:
-    """One record of the key bucket; revisions are main revisions, ``lease`` 0 means none."""
+    """A record in the ``key`` bucket. Revisions are main revisions, and ``lease`` is 0 if the key has no lease."""
 
     key: bytes
     create_revision: int
@@ -77,32 +77,32 @@ class KeyValue:
     lease: int
 
 
-def _ints(data: Buffer, wanted: int) -> List[int]:
-    """The varint fields 1 to ``wanted`` of a message, 0 where absent; other fields are passed over."""
-    out = [0] * (wanted + 1)
+def _ints(data: Buffer, max_field: int) -> List[int]:
+    """Return a message's varint fields up to ``max_field``, indexed by field number. Missing fields are 0."""
+    values = [0] * (max_field + 1)
     for number, wire, value in protowire.fields(data):
-        if number <= wanted and wire == protowire.VARINT:
+        if number <= max_field and wire == protowire.VARINT:
             assert isinstance(value, int)
-            out[number] = value
-    return out
+            values[number] = value
+    return values
 
 
 def as_int(value: Union[int, bytes]) -> int:
-    """A field that must be a varint."""
+    """Return the value of a varint field. Raises WireError for any other wire type."""
     if not isinstance(value, int):
-        raise WireError("a number was expected")
+        raise WireError("expected an integer in a protobuf field, but found bytes")
     return value
 
 
 def as_bytes(value: Union[int, bytes]) -> bytes:
-    """A field that must be length-delimited."""
+    """Return the value of a length-delimited field. Raises WireError if the field is a varint."""
     if isinstance(value, int):
-        raise WireError("bytes were expected")
+        raise WireError("expected bytes in a protobuf field, but found an integer")
     return value
 
 
 def decode_entry(data: Buffer) -> Entry:
-    """raftpb.Entry."""
+    """Decode a raftpb.Entry."""
     kind = term = index = 0
     payload = b""
     for number, _, value in protowire.fields(data):
@@ -115,14 +115,16 @@ def decode_entry(data: Buffer) -> Entry:
         elif number == 4:
             payload = as_bytes(value)
     if kind > ENTRY_CONF_CHANGE_V2 or index == 0:
-        raise WireError(f"not a log entry (type {kind}, index {index})")
+        raise WireError(f"invalid raft entry (type {kind}, index {index})")
     return Entry(kind, term, index, payload)
 
 
 def encode_entry(entry: Entry) -> bytes:
-    """raftpb.Entry, byte for byte as etcd writes it."""
-    out = protowire.int_field(1, entry.type) + protowire.int_field(2, entry.term) + protowire.int_field(3, entry.index)
-    return out + protowire.bytes_field(4, entry.data) if entry.data else out
+    """Encode a raftpb.Entry, byte for byte as etcd does."""
+    encoded = (
+        protowire.int_field(1, entry.type) + protowire.int_field(2, entry.term) + protowire.int_field(3, entry.index)
+    )
+    return encoded + protowire.bytes_field(4, entry.data) if entry.data else encoded
 
 
 _VARINT = rb"([\x80-\xff]{0,8}[\x00-\x7f])"
@@ -131,59 +133,59 @@ _HARD_STATE = re.compile(rb"(\x08[\x80-\xff]*[\x00-\x7f]\x10[\x80-\xff]*[\x00-\x
 
 @lru_cache(maxsize=8)
 def _term_and_vote(data: bytes) -> Tuple[int, int]:
-    """The two fields that stay the same from one hard state to the next."""
+    """Decode the term and vote of a hard state. The result is cached because they rarely change."""
     _, term, vote = _ints(data, 2)
     return term, vote
 
 
 def decode_hard_state(data: Buffer) -> HardState:
-    """raftpb.HardState: three numbers in order, of which 3.7 leaves out those that are 0; raises WireError for anything else."""
-    written = _HARD_STATE.fullmatch(data)
-    if written:  # as etcd writes it: every second record of a log is one
-        term, vote = _term_and_vote(written[1])
+    """Decode a raftpb.HardState, rejecting unknown or out-of-order fields. etcd 3.7 omits zero fields."""
+    match = _HARD_STATE.fullmatch(data)
+    if match:  # fast path for etcd's usual encoding, since every second WAL record is a hard state
+        term, vote = _term_and_vote(match[1])
         if term:
-            return HardState(term, vote, _varint(written[2], 0)[0])
+            return HardState(term, vote, _varint(match[2], 0)[0])
     numbers, last = [0, 0, 0, 0], 0
     for number, _, value in protowire.fields(data):
         if not last < number <= 3 or not isinstance(value, int):
-            raise WireError("not a hard state")
+            raise WireError("invalid raft hard state")
         numbers[number], last = value, number
     _, term, vote, commit = numbers
     if not term and (vote or commit):
-        raise WireError("not a hard state")
+        raise WireError("invalid raft hard state")
     return HardState(term, vote, commit)
 
 
 def encode_hard_state(state: HardState) -> bytes:
-    """raftpb.HardState."""
+    """Encode a raftpb.HardState."""
     return (
         protowire.int_field(1, state.term) + protowire.int_field(2, state.vote) + protowire.int_field(3, state.commit)
     )
 
 
 def decode_wal_metadata(data: Buffer) -> Tuple[int, int]:
-    """etcdserverpb.Metadata: (member id, cluster id)."""
+    """Decode an etcdserverpb.Metadata into (member id, cluster id)."""
     _, node, cluster = _ints(data, 2)
     return node, cluster
 
 
 def encode_wal_metadata(node: int, cluster: int) -> bytes:
-    """etcdserverpb.Metadata."""
+    """Encode an etcdserverpb.Metadata."""
     return protowire.int_field(1, node) + protowire.int_field(2, cluster)
 
 
 def _id_list(value: Union[int, bytes]) -> List[int]:
     if isinstance(value, int):
         return [value]
-    out, offset = [], 0
+    ids, offset = [], 0
     while offset < len(value):
         number, offset = protowire.read_varint(value, offset)
-        out.append(number)
-    return out
+        ids.append(number)
+    return ids
 
 
 def decode_conf_state(data: Buffer) -> ConfState:
-    """raftpb.ConfState; both packed and plain repeated ids."""
+    """Decode a raftpb.ConfState. The id lists can be packed or unpacked."""
     lists: List[List[int]] = [[], [], [], []]
     for number, _, value in protowire.fields(data):
         if number in (1, 2, 3):
@@ -192,15 +194,15 @@ def decode_conf_state(data: Buffer) -> ConfState:
 
 
 def encode_conf_state(state: ConfState) -> bytes:
-    """raftpb.ConfState."""
-    out = b"".join(protowire.int_field(1, voter) for voter in state.voters)
-    out += b"".join(protowire.int_field(2, learner) for learner in state.learners)
-    out += b"".join(protowire.int_field(3, member_id) for member_id in state.voters_outgoing)
-    return out + protowire.int_field(5, 0)
+    """Encode a raftpb.ConfState."""
+    encoded = b"".join(protowire.int_field(1, voter) for voter in state.voters)
+    encoded += b"".join(protowire.int_field(2, learner) for learner in state.learners)
+    encoded += b"".join(protowire.int_field(3, member_id) for member_id in state.voters_outgoing)
+    return encoded + protowire.int_field(5, 0)
 
 
 def decode_snapshot_mark(data: Buffer) -> SnapshotMark:
-    """walpb.Snapshot; the configuration is there since 3.5."""
+    """Decode a walpb.Snapshot. Only etcd 3.5 and later include the ConfState."""
     index = term = 0
     conf = None
     for number, _, value in protowire.fields(data):
@@ -214,13 +216,13 @@ def decode_snapshot_mark(data: Buffer) -> SnapshotMark:
 
 
 def encode_snapshot_mark(mark: SnapshotMark) -> bytes:
-    """walpb.Snapshot."""
-    out = protowire.int_field(1, mark.index) + protowire.int_field(2, mark.term)
-    return out + protowire.bytes_field(3, encode_conf_state(mark.conf_state)) if mark.conf_state else out
+    """Encode a walpb.Snapshot."""
+    encoded = protowire.int_field(1, mark.index) + protowire.int_field(2, mark.term)
+    return encoded + protowire.bytes_field(3, encode_conf_state(mark.conf_state)) if mark.conf_state else encoded
 
 
 def decode_conf_change(entry: Entry) -> Tuple[ConfChange, ...]:
-    """The member changes of a configuration entry. etcd proposes V1 changes; a V2 entry holds a list of them."""
+    """Decode the membership changes in a configuration entry. etcd proposes single V1 changes, but V2 allows several."""
     if entry.type == ENTRY_CONF_CHANGE:
         kind = node = change_id = 0
         context = b""
@@ -234,16 +236,16 @@ def decode_conf_change(entry: Entry) -> Tuple[ConfChange, ...]:
             elif number == 4:
                 context = as_bytes(value)
         return (ConfChange(kind, node, context, change_id),)
-    out = []
+    changes = []
     for number, _, value in protowire.fields(entry.data):
         if number == 2:
             _, kind, node = _ints(as_bytes(value), 2)
-            out.append(ConfChange(kind, node, b""))
-    return tuple(out)
+            changes.append(ConfChange(kind, node, b""))
+    return tuple(changes)
 
 
 def decode_key_value(data: Buffer) -> KeyValue:
-    """mvccpb.KeyValue."""
+    """Decode an mvccpb.KeyValue."""
     key = value = b""
     numbers = [0] * 7
     for number, _, field in protowire.fields(data):
@@ -257,69 +259,69 @@ def decode_key_value(data: Buffer) -> KeyValue:
 
 
 def scan_key_value(raw: bytes, position: int, end: int) -> Optional[Tuple[int, int, int, int]]:
-    """Where the key of the KeyValue at ``raw[at:end]`` begins and ends, its mod_revision and its lease.
+    """Return (key start, key end, mod_revision, lease) for the KeyValue in ``raw[position:end]``.
 
-    Only for the form that etcd itself writes (each field once, in order): None for anything else, which
-    :func:`decode_key_value` then decides about. It is read for every record of a db, so it builds and calls next to nothing.
+    This runs for every record of a db, so it avoids allocations and calls. It handles only etcd's own encoding, with
+    each field once and in order. For anything else it returns None, and the caller must use :func:`decode_key_value`.
     """
     mod = lease = 0
     try:
         if position + 2 > end or raw[position] != 0x0A:
             return None
-        size, first = raw[position + 1], position + 2
+        size, key_start = raw[position + 1], position + 2
         if size > 0x7F:
-            size, first = _varint(raw, position + 1)
-        at = last = first + size
-        if at < end and raw[at] == 0x10:  # create_revision
-            at, most = at + 1, at + 9
-            while raw[at] > 0x7F and at < most:
-                at += 1
-            if raw[at] > 0x7F:
+            size, key_start = _varint(raw, position + 1)
+        pos = key_end = key_start + size
+        if pos < end and raw[pos] == 0x10:  # create_revision
+            pos, limit = pos + 1, pos + 9
+            while raw[pos] > 0x7F and pos < limit:
+                pos += 1
+            if raw[pos] > 0x7F:
                 return None
-            at += 1
-        if at < end and raw[at] == 0x18:
-            byte, at, shift = raw[at + 1], at + 2, 7
+            pos += 1
+        if pos < end and raw[pos] == 0x18:
+            byte, pos, shift = raw[pos + 1], pos + 2, 7
             mod = byte & 0x7F
             while byte > 0x7F and shift < 63:
-                byte = raw[at]
+                byte = raw[pos]
                 mod |= (byte & 0x7F) << shift
-                at, shift = at + 1, shift + 7
+                pos, shift = pos + 1, shift + 7
             if byte > 0x7F:
                 return None
-        if at < end and raw[at] == 0x20:  # version
-            at, most = at + 1, at + 9
-            while raw[at] > 0x7F and at < most:
-                at += 1
-            if raw[at] > 0x7F:
+        if pos < end and raw[pos] == 0x20:  # version
+            pos, limit = pos + 1, pos + 9
+            while raw[pos] > 0x7F and pos < limit:
+                pos += 1
+            if raw[pos] > 0x7F:
                 return None
-            at += 1
-        if at < end and raw[at] == 0x2A:
-            size, at = raw[at + 1], at + 2
-            if size > 0x7F:  # most values have a length of two bytes
-                size, at = (size & 0x7F | raw[at] << 7, at + 1) if raw[at] <= 0x7F else _varint(raw, at - 1)
-            at += size
-        if at < end and raw[at] == 0x30:
-            lease, at = _varint(raw, at + 1)
+            pos += 1
+        if pos < end and raw[pos] == 0x2A:
+            size, pos = raw[pos + 1], pos + 2
+            if size > 0x7F:  # most value lengths are two-byte varints
+                size, pos = (size & 0x7F | raw[pos] << 7, pos + 1) if raw[pos] <= 0x7F else _varint(raw, pos - 1)
+            pos += size
+        if pos < end and raw[pos] == 0x30:
+            lease, pos = _varint(raw, pos + 1)
     except IndexError:
         return None
-    return (first, last, mod, lease) if at == end else None
+    return (key_start, key_end, mod, lease) if pos == end else None
 
 
-def _varint(raw: bytes, at: int) -> Tuple[int, int]:
-    """A varint of at most nine bytes, and where it ends; raises IndexError for a longer one."""
+def _varint(raw: bytes, offset: int) -> Tuple[int, int]:
+    """Return the varint at ``offset`` and its end offset. Raises IndexError if it is longer than nine bytes."""
     value = shift = 0
     while shift < 63:
-        byte = raw[at]
+        byte = raw[offset]
         value |= (byte & 0x7F) << shift
-        at, shift = at + 1, shift + 7
+        offset, shift = offset + 1, shift + 7
         if byte <= 0x7F:
-            return value, at
+            return value, offset
     raise IndexError
 
 
 def decode_json(data: Buffer) -> Any:
-    """A JSON value as etcd's cluster buckets hold it."""
+    """Decode a JSON value from one of etcd's cluster metadata buckets."""
     try:
         return json.loads(bytes(data))
     except (ValueError, RecursionError) as err:
-        raise WireError(f"not JSON: {err}") from err
+        raise WireError(f"invalid JSON: {err}") from err

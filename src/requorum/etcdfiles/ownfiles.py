@@ -1,8 +1,9 @@
-"""Which names in a data dir are etcd's own, as paths relative to it. All else was put there by somebody.
+"""Patterns for the paths that etcd itself creates, relative to a data dir.
 
-Written as POSIX extended regular expressions: ``find -regex`` on a host without Python reads the same ones. Sources: etcd's
-server/storage/wal (wal.go, repair.go, file_pipeline.go), server/etcdserver/api/snap (snapshotter.go, db.go),
-server/storage/backend (defrag), server/embed (fixtures of ``--auto-tls``), client/pkg/fileutil (``.touch``).
+They are POSIX extended regular expressions, so that ``find -regex`` can use them on hosts without Python. They are
+derived from etcd's server/storage/wal (wal.go, repair.go, file_pipeline.go), server/etcdserver/api/snap
+(snapshotter.go, db.go), server/storage/backend (defrag), server/embed (``--auto-tls`` fixtures) and client/pkg/fileutil
+(``.touch``).
 """
 
 import re
@@ -17,16 +18,16 @@ FILES = (
     rf"|(member/)?\.touch)"
 )
 FOLDERS = r"(member(/snap|/wal(\.tmp|\.broken\.[0-9.]*)?)?|fixtures(/client|/peer)?)"
-"""A link of such a name is part of the layout, too: it goes without what it leads to."""
+"""The directories that etcd creates. A symlink with such a name also counts as etcd's, but its target does not."""
 
 _WAL, _FILES, _FOLDERS = (re.compile(pattern) for pattern in (WAL, FILES, FOLDERS))
 
 
 def is_own(path: str, *, in_wal_dir: bool = False) -> bool:
-    """Whether etcd makes a file of this name, relative to the data dir (or to a WAL dir that lies apart)."""
+    """Return whether etcd creates a file at ``path``, relative to the data dir or, with ``in_wal_dir``, to the WAL dir."""
     return bool((_WAL if in_wal_dir else _FILES).fullmatch(path))
 
 
 def is_own_folder(path: str) -> bool:
-    """Whether etcd makes a folder of this name, relative to the data dir."""
+    """Return whether etcd creates a directory at ``path``, relative to the data dir."""
     return bool(_FOLDERS.fullmatch(path))

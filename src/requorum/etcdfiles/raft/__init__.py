@@ -1,1 +1,1 @@
-"""Raft's snapshots and ids, as etcd writes them."""
+"""Read raft snapshot (.snap) files, and compute etcd's member and cluster ids."""

@@ -9,10 +9,10 @@ def _first8(data: bytes) -> int:
 
 
 def member_id(peer_urls: Sequence[str], token: str) -> int:
-    """A member's id at bootstrap: the same URLs and the same token give the same id again."""
+    """Compute a member's id at bootstrap. The same peer URLs and cluster token always give the same id."""
     return _first8(("".join(sorted(peer_urls)) + token).encode())
 
 
 def cluster_id(member_ids: Iterable[int]) -> int:
-    """A cluster's id at bootstrap."""
+    """Compute a cluster's id from the ids of its initial members."""
     return _first8(b"".join(member_id.to_bytes(8, "big") for member_id in sorted(member_ids)))

@@ -1,8 +1,9 @@
-"""etcd's ``.snap`` files: where raft's log was cut, and who voted then (server/etcdserver/api/snap/snapshotter.go).
+"""Read etcd's .snap files, which record the index, term and membership of a raft snapshot.
 
-``%016x-%016x.snap`` is named after (term, index) and holds snappb.Snapshot {1 crc, 2 data}; the data is a
-raftpb.Snapshot {1 data, 2 metadata {1 conf_state, 2 index, 3 term}}. Its data is the v2 store as JSON, whose nodes hold
-the members (api/membership/store.go): /0/members/ID/raftAttributes and /0/members/ID/attributes.
+A file is named ``%016x-%016x.snap`` (term, index) and contains a snappb.Snapshot {1 crc, 2 data}. That wraps a
+raftpb.Snapshot {1 data, 2 metadata {1 conf_state, 2 index, 3 term}}, whose data is the v2 store as JSON. Members are
+stored at /0/members/ID/raftAttributes and /0/members/ID/attributes. See snap/snapshotter.go and membership/store.go in
+etcd's server/etcdserver/api.
 """
 
 import json
@@ -24,7 +25,7 @@ MAX_SIZE = 64 << 20
 
 @dataclass(frozen=True)
 class SnapFile:
-    """One readable .snap. ``members`` is empty where it names none in a form that is known."""
+    """A valid .snap file. ``members`` is empty if the file lists no members in a recognized format."""
 
     path: str
     index: int
@@ -34,7 +35,7 @@ class SnapFile:
 
 
 def read_snap(path: str) -> SnapFile:
-    """Read and check one file; raises EtcdFileError with the reason when it is not whole."""
+    """Read and validate a .snap file. Raises EtcdFileError if it is unreadable or damaged."""
     try:
         with open(path, "rb", opener=open_regular) as file:
             raw = file.read(MAX_SIZE + 1)
@@ -52,7 +53,7 @@ def read_snap(path: str) -> SnapFile:
             elif number == 2:
                 data = messages.as_bytes(value)
         if not data or crc32c(data) != crc:
-            raise EtcdFileError(path, "its checksum is wrong")
+            raise EtcdFileError(path, "the file's checksum does not match its contents")
         index = term = 0
         conf = ConfState()
         store = b""
@@ -71,12 +72,12 @@ def read_snap(path: str) -> SnapFile:
     except WireError as err:
         raise EtcdFileError(path, f"not a .snap file: {err}") from err
     if not index:
-        raise EtcdFileError(path, "it names no index")
+        raise EtcdFileError(path, "the .snap file has no raft index")
     return SnapFile(path, index, term, conf, _members(store))
 
 
 def _members(store: bytes) -> Tuple[MemberRecord, ...]:
-    """The members that a v2 store holds."""
+    """Return the members in a JSON-encoded v2 store, or an empty tuple if it cannot be parsed."""
     members = []
     try:
         nodes = _children(_children(_children(json.loads(store or b"{}")["Root"])["0"])["members"])
@@ -84,10 +85,10 @@ def _members(store: bytes) -> Tuple[MemberRecord, ...]:
             record: Any = {}
             for attribute in ("attributes", "raftAttributes"):
                 record.update(json.loads(_children(node).get(attribute, {}).get("Value") or "{}"))
-            number, urls = int(name, 16), tuple(str(url) for url in record.get("peerURLs") or ())
+            member_id, urls = int(name, 16), tuple(str(url) for url in record.get("peerURLs") or ())
             clients = tuple(str(url) for url in record.get("clientURLs") or ())
             members.append(
-                MemberRecord(number, str(record.get("name", "")), urls, clients, record.get("isLearner") is True)
+                MemberRecord(member_id, str(record.get("name", "")), urls, clients, record.get("isLearner") is True)
             )
     except (ValueError, TypeError, KeyError, AttributeError, RecursionError):
         return ()
@@ -99,7 +100,7 @@ def _children(node: Any) -> Any:
 
 
 def read_snaps(snap_dir: str) -> Tuple[Tuple[SnapFile, ...], Tuple[Damage, ...]]:
-    """All .snap files of a folder, newest first, and what is wrong with those that cannot be used."""
+    """Return the valid .snap files in a directory, newest first, and the damage found in the others."""
     try:
         names = sorted((name for name in os.listdir(snap_dir) if SNAP_NAME.match(name)), reverse=True)
     except OSError as err:
