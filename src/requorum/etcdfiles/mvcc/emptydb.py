@@ -13,30 +13,28 @@ PAGE_SIZE = 4096
 BUCKETS = (b"cluster", b"key", b"members", b"members_removed", b"meta")
 """The buckets that a restore with etcdutl 3.5 or 3.6 requires or writes to."""
 
-_HEADER = struct.Struct("<QHHI")
 _META = struct.Struct("<IIIIQQQQQ")
-_ELEMENT = struct.Struct("<IIII")
 _BUCKET_FLAG = 1
 _FREELIST_AT, _ROOT_AT, _PAGES = 2, 3, 4
 
 
 def content() -> bytes:
     """Return an empty db: two meta pages, an empty freelist, and a root page of empty buckets (bbolt db.go, init)."""
-    freelist = _HEADER.pack(_FREELIST_AT, bbolt.FREELIST, 0, 0)
+    freelist = bbolt.HEADER.pack(_FREELIST_AT, bbolt.FREELIST, 0, 0)
     return b"".join(page.ljust(PAGE_SIZE, b"\0") for page in (_meta(0), _meta(1), freelist, _root()))
 
 
 def _meta(slot: int) -> bytes:
     body = _META.pack(bbolt.MAGIC, bbolt.VERSION, PAGE_SIZE, 0, _ROOT_AT, 0, _FREELIST_AT, _PAGES, slot)
-    return _HEADER.pack(slot, bbolt.META, 0, 0) + body + struct.pack("<Q", checksum.fnv1a64(body))
+    return bbolt.HEADER.pack(slot, bbolt.META, 0, 0) + body + struct.pack("<Q", checksum.fnv1a64(body))
 
 
 def _root() -> bytes:
     """Build the root leaf page. Each bucket is inline: a header with root page id 0, followed by an empty leaf."""
-    inline = struct.pack("<QQ", 0, 0) + _HEADER.pack(0, bbolt.LEAF, 0, 0)
+    inline = struct.pack("<QQ", 0, 0) + bbolt.HEADER.pack(0, bbolt.LEAF, 0, 0)
     elements, items = b"", b""
     for number, name in enumerate(BUCKETS):
-        position = (len(BUCKETS) - number) * _ELEMENT.size + len(items)
-        elements += _ELEMENT.pack(_BUCKET_FLAG, position, len(name), len(inline))
+        position = (len(BUCKETS) - number) * bbolt.LEAF_ELEMENT.size + len(items)
+        elements += bbolt.LEAF_ELEMENT.pack(_BUCKET_FLAG, position, len(name), len(inline))
         items += name + inline
-    return _HEADER.pack(_ROOT_AT, bbolt.LEAF, len(BUCKETS), 0) + elements + items
+    return bbolt.HEADER.pack(_ROOT_AT, bbolt.LEAF, len(BUCKETS), 0) + elements + items

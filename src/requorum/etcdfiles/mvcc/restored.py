@@ -26,7 +26,6 @@ _REVISION = struct.Struct(">QcQ")
 """The format of a revision key: main revision, ``_``, sub revision (etcd, mvcc/revision.go)."""
 
 _BLOCK = 1 << 20
-_HEADER = struct.Struct("<QHHI")
 
 Leaf = Tuple[int, int, Optional[bytes], Optional[bytes]]
 """A leaf's page id, its overflow count, and the key range [low, high) that its parent pages assign to it."""
@@ -272,10 +271,10 @@ def _header(bolt: Bolt, pgid: int) -> Tuple[int, int]:
     """Return the flags and the overflow count of a branch or leaf page."""
     if not 2 <= pgid < bolt.meta.hwm:
         raise BadPage(pgid, f"the page id is out of range for a db of {bolt.meta.hwm} pages")
-    raw = bolt.read(pgid * bolt.meta.page_size, _HEADER.size)
-    if len(raw) < _HEADER.size:
+    raw = bolt.read(pgid * bolt.meta.page_size, bbolt.HEADER.size)
+    if len(raw) < bbolt.HEADER.size:
         raise BadPage(pgid, "the page is past the end of the file")
-    header_pgid, flags, _, overflow = _HEADER.unpack(raw)
+    header_pgid, flags, _, overflow = bbolt.HEADER.unpack(raw)
     if header_pgid != pgid or flags not in (bbolt.BRANCH, bbolt.LEAF):
         raise BadPage(pgid, f"the page header is invalid (page id {header_pgid}, flags {flags:#x})")
     if pgid + overflow >= bolt.meta.hwm:
