@@ -1,1 +1,1 @@
-"""How etcd is deployed on a host: find it, fence it, start it. One module for each kind."""
+"""Find, fence, configure and start etcd on a host. Each kind of deployment has its own sub-package."""

@@ -1,7 +1,7 @@
-"""etcd's own command line within what a unit or a container runs: as it is, behind ``env``, or behind a shell.
+"""Extract etcd's command line from the command of a unit or container, which may wrap it in ``env`` or a shell.
 
-What is not etcd itself is refused by name: a container engine's paths are not the host's, and what a script does cannot
-be told by reading it. Nothing that is refused is ever run.
+Any other wrapper is rejected and never executed. Paths inside a container are not host paths, and the effect of a
+script cannot be determined by reading it.
 """
 
 import os
@@ -22,20 +22,26 @@ _MEANT = re.compile(r"(?:^|[\s;&|({'\"`])(?:[\w./-]*/)?etcd(?:[-_]?v?[0-9][0-9a-
 _ASSIGNED = re.compile(r"([A-Za-z_][A-Za-z0-9_]*)=(.*)", re.DOTALL)
 _SPECIAL = re.compile(r"[;&|<>()`$*?\[\]{}~!#\n]")
 _CONTAINER_HINT = (
-    "the paths in it are the container's, so nothing on this host can be trusted to be etcd's; give the data dirs as they "
-    "lie on the hosts: requorum survey DIR DIR DIR, then requorum rebuild DIR DIR DIR -o FILE"
+    "paths in the container may not match paths on the host; find the data dirs on the hosts and run "
+    "`requorum survey DIR DIR DIR`, then `requorum rebuild DIR DIR DIR -o FILE`"
 )
-_PLAIN_HINT = "let it start etcd itself: ExecStart=/path/to/etcd with its flags, or an env file"
+_PLAIN_HINT = "start etcd directly, for example with `ExecStart=/path/to/etcd` and flags or an env file"
 
 
 class InContainer(RequorumError):
-    """etcd is started by a container engine."""
+    """Raised when a command starts a container engine instead of etcd."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Command:
-    """etcd's words, and what stands before them. ``environment`` are variables that only this command line sets;
-    ``shell`` are the words up to a shell's script, of which etcd's are the whole."""
+    """etcd's command line and any ``env`` or shell wrapper around it.
+
+    - ``argv``: the etcd binary and its arguments
+    - ``environment``: variables assigned on the command line itself
+    - ``prefix``: the ``env`` command and the variable assignments that precede ``argv``
+    - ``shell``: the shell and its options, if etcd is started from an inline script such as ``sh -c``
+    - ``uses_exec``: whether that script starts with ``exec``
+    """
 
     argv: tuple[str, ...]
     environment: Mapping[str, str] = field(default_factory=dict)
@@ -45,75 +51,80 @@ class Command:
 
     @property
     def wrapped(self) -> bool:
-        """Whether something else than etcd stands first."""
+        """Whether etcd is started through ``env`` or a shell."""
         return bool(self.before or self.shell)
 
     def with_argv(self, argv: Sequence[str], changed: Mapping[str, str] | None = None) -> list[str]:
-        """The whole command line, with other words for etcd, and other values of its own variables."""
-        before = [
+        """Return the full command line with etcd's ``argv`` replaced and its inline variables updated from
+        ``overrides``.
+        """
+        prefix = [
             f"{match.group(1)}={(changed or {})[match.group(1)]}"
             if (match := _ASSIGNED.fullmatch(word)) and match.group(1) in (changed or {})
             else word
             for word in self.before
         ]
-        words = [*before, *argv]
+        words = [*prefix, *argv]
         if not self.shell:
             return words
-        lead = 1 if self.execs else 0
-        assigned = sum(1 for word in before if _ASSIGNED.fullmatch(word) and word not in ("env",))
-        script = shlex.join(words) if not assigned else _script(words)
-        return [*self.shell, "exec " * lead + script]
+        exec_count = 1 if self.execs else 0
+        assignment_count = sum(1 for word in prefix if _ASSIGNED.fullmatch(word) and word not in ("env",))
+        script = shlex.join(words) if not assignment_count else _script(words)
+        return [*self.shell, "exec " * exec_count + script]
 
 
 def _script(words: Sequence[str]) -> str:
-    """A simple command whose first words may assign variables."""
-    out, leading = [], True
+    """Quote ``words`` as a shell command, keeping any leading variable assignments valid."""
+    parts, leading = [], True
     for word in words:
         match = _ASSIGNED.fullmatch(word) if leading else None
         leading = leading and match is not None
-        out.append(f"{match.group(1)}={shlex.quote(match.group(2))}" if match else shlex.quote(word))
-    return " ".join(out)
+        parts.append(f"{match.group(1)}={shlex.quote(match.group(2))}" if match else shlex.quote(word))
+    return " ".join(parts)
 
 
 def understood(words: Sequence[str], where: str) -> Command:
-    """etcd's command line within another; raises RequorumError, naming what is there, where it is not understood."""
+    """Extract etcd's command line from ``words``. Raise RequorumError if the command is not supported."""
     if not words:
-        raise RequorumError(f"{where}: it runs nothing", hint="is this etcd's unit?")
+        raise RequorumError(f"{where}: the command line is empty", hint="check that this is the unit that runs etcd")
     program = os.path.basename(words[0])
     if program in SHELLS:
         return _of_shell(words, where)
-    before, rest, environment = _without_env(list(words), where)
+    prefix, rest, environment = _without_env(list(words), where)
     if not rest:
-        raise RequorumError(f"{where}: it runs nothing but {words[0]}", hint=_PLAIN_HINT)
+        raise RequorumError(f"{where}: {words[0]} is not followed by a command", hint=_PLAIN_HINT)
     program = os.path.basename(rest[0])
     if program in SHELLS:
-        raise RequorumError(f"{where}: a shell behind {words[0]} is not understood", hint=_PLAIN_HINT)
+        raise RequorumError(f"{where}: starting a shell through {words[0]} is not supported", hint=_PLAIN_HINT)
     _must_be_etcd(program, rest, where)
-    return Command(argv=tuple(rest), environment=environment, before=tuple(before))
+    return Command(argv=tuple(rest), environment=environment, before=tuple(prefix))
 
 
 def refuse_container(words: Sequence[str], where: str) -> None:
-    """Raise InContainer where a container engine is run."""
+    """Raise InContainer if the command starts a container engine."""
     program = os.path.basename(words[0]) if words else ""
     if program in ENGINES:
         raise InContainer(
-            f"{where}: etcd runs in a container there ({program}), which requorum does not recover in place",
+            f"{where}: etcd runs in a {program} container that requorum cannot recover in place",
             hint=_CONTAINER_HINT,
         )
 
 
-def _must_be_etcd(program: str, words: Sequence[str], where: str) -> None:
-    refuse_container(words, where)
+def _must_be_etcd(program: str, words: Sequence[str], location: str) -> None:
+    refuse_container(words, location)
     engine = next((os.path.basename(word) for word in words if os.path.basename(word) in ENGINES), "")
     if not _ETCD.fullmatch(program):
-        more = f", and names {engine}: does etcd run in a container?" if engine else ""
-        raise RequorumError(f"{where}: it runs {words[0]}, which is not etcd itself{more}", hint=_PLAIN_HINT)
+        engine_note = f"; its arguments mention {engine}, so etcd may be running in a container" if engine else ""
+        raise RequorumError(f"{location}: the command runs {words[0]} instead of etcd{engine_note}", hint=_PLAIN_HINT)
     if len(words) > 1 and words[1] in ("gateway", "grpc-proxy"):
-        raise RequorumError(f"{where}: etcd {words[1]} is no member of a cluster", hint="leave this host out")
+        raise RequorumError(
+            f"{location}: `etcd {words[1]}` is a proxy, not a cluster member",
+            hint="remove this host from the list of etcd hosts",
+        )
 
 
-def _without_env(words: list[str], where: str) -> tuple[list[str], list[str], dict[str, str]]:
-    """``env`` with its assignments, what it runs, and those assignments."""
+def _without_env(words: list[str], location: str) -> tuple[list[str], list[str], dict[str, str]]:
+    """Split a command into its ``env`` prefix, the remaining words, and the variables that the prefix assigns."""
     if os.path.basename(words[0]) != "env":
         return [], words, {}
     position, environment = 1, {}
@@ -121,72 +132,81 @@ def _without_env(words: list[str], where: str) -> tuple[list[str], list[str], di
         environment[match.group(1)] = match.group(2)
         position += 1
     if position < len(words) and words[position].startswith("-"):
-        raise RequorumError(f"{where}: {words[0]} {words[position]} is not understood", hint=_PLAIN_HINT)
+        raise RequorumError(
+            f"{location}: the {words[position]} option of {words[0]} is not supported", hint=_PLAIN_HINT
+        )
     return words[:position], words[position:], environment
 
 
-def _of_shell(words: Sequence[str], where: str) -> Command:
-    """A shell that does nothing but start etcd, with words that stand for themselves."""
+def _of_shell(words: Sequence[str], location: str) -> Command:
+    """Parse a ``sh -c`` command whose script only starts etcd, with literal arguments."""
     position = 1
     if os.path.basename(words[0]) == "busybox":
         position = 2
-    named = False
+    has_script = False
     while position < len(words) and re.fullmatch(r"-[ceux]+", words[position]):
-        named = named or "c" in words[position]
+        has_script = has_script or "c" in words[position]
         position += 1
-    if not named or position >= len(words):
-        raise RequorumError(f"{where}: what {' '.join(words[:3])} does is not understood", hint=_PLAIN_HINT)
+    if not has_script or position >= len(words):
+        raise RequorumError(f"{location}: unsupported shell command: {' '.join(words[:3])}", hint=_PLAIN_HINT)
     if position + 1 < len(words):
-        # $0 and further words of a script: it may use them
-        raise RequorumError(f"{where}: words behind the script of {words[0]} are not understood", hint=_PLAIN_HINT)
+        # The script could use these arguments as $0, $1 and so on.
+        raise RequorumError(
+            f"{location}: arguments after the inline {words[0]} script are not supported", hint=_PLAIN_HINT
+        )
     script = words[position] if "'" in words[position] else words[position].replace("\\\n", " ")
     engine = next((word for word in re.findall(r"[\w./-]+", script) if os.path.basename(word) in ENGINES), "")
     if engine:
-        refuse_container([engine], where)
-    shown = " ".join(script.split())[:120]
-    parts = plain(script, words[0], where)
+        refuse_container([engine], location)
+    excerpt = " ".join(script.split())[:120]
+    parts = plain(script, words[0], location)
     first = parts[0] if parts else ""
-    execs = first == "exec"
-    rest = parts[1:] if execs else parts
+    uses_exec = first == "exec"
+    rest = parts[1:] if uses_exec else parts
     count, environment = 0, {}
     while count < len(rest) and (match := _ASSIGNED.fullmatch(rest[count])):
         environment[match.group(1)] = match.group(2)
         count += 1
-    if execs and count:
-        raise RequorumError(f"{where}: the script of {words[0]} is not understood: {shown}", hint=_PLAIN_HINT)
-    before, own, more = _without_env(rest[count:], where) if rest[count:] else ([], [], {})
-    if not own:
-        raise RequorumError(f"{where}: the script of {words[0]} starts nothing: {shown}", hint=_PLAIN_HINT)
-    _must_be_etcd(os.path.basename(own[0]), own, where)
+    if uses_exec and count:
+        raise RequorumError(
+            f"{location}: the {words[0]} script assigns a variable after `exec`, which is not supported: {excerpt}",
+            hint=_PLAIN_HINT,
+        )
+    prefix, etcd_argv, env_variables = _without_env(rest[count:], location) if rest[count:] else ([], [], {})
+    if not etcd_argv:
+        raise RequorumError(f"{location}: the {words[0]} script does not run a command: {excerpt}", hint=_PLAIN_HINT)
+    _must_be_etcd(os.path.basename(etcd_argv[0]), etcd_argv, location)
     return Command(
-        argv=tuple(own),
-        environment={**environment, **more},
-        before=(*rest[:count], *before),
+        argv=tuple(etcd_argv),
+        environment={**environment, **env_variables},
+        before=(*rest[:count], *prefix),
         shell=tuple(words[:position]),
-        execs=execs,
+        execs=uses_exec,
     )
 
 
 def plain(script: str, shell: str, where: str) -> list[str]:
-    """The words of a script that is one command, and every word of it stands for itself; raises RequorumError where it is
-    more."""
+    """Split a shell script into words. Raise RequorumError unless it is a single command with literal arguments."""
     try:
         parts = shlex.split(script.strip(), posix=True)
     except ValueError as err:
-        raise RequorumError(f"{where}: the script of {shell} is not understood: {err}", hint=_PLAIN_HINT) from err
+        raise RequorumError(f"{where}: cannot parse the {shell} script: {err}", hint=_PLAIN_HINT) from err
     if _SPECIAL.search(_unquoted(script.strip())) or re.search(r"\\[$`]", script):
         raise RequorumError(
-            f"{where}: etcd runs behind {shell}, and its script is more than a plain command: "
-            f"{' '.join(script.split())[:120]}",
+            f"{where}: etcd is started by a script ({shell}) that is not a single command with literal "
+            f"arguments: {' '.join(script.split())[:120]}",
             hint=_PLAIN_HINT,
         )
     return parts
 
 
 def _unquoted(script: str) -> str:
-    """What of a script a shell would look at twice: all but what stands in single quotes, or behind a backslash; in double
-    quotes only dollars and backquotes count."""
-    out, quote, position = "", "", 0
+    """Return the characters of ``script`` that a shell may interpret.
+
+    Escaped characters and text in single quotes are omitted. Inside double quotes, only dollar signs and backticks are
+    kept.
+    """
+    exposed, quote, position = "", "", 0
     while position < len(script):
         char = script[position]
         if char == "\\" and quote != "'":
@@ -197,13 +217,13 @@ def _unquoted(script: str) -> str:
         elif not quote and char in "'\"":
             quote = char
         elif not quote or (quote == '"' and char in "$`"):
-            out += char
+            exposed += char
         position += 1
-    return out
+    return exposed
 
 
 def means_etcd(words: Sequence[str]) -> bool:
-    """Whether a command line starts etcd, in whatever way: by its program, or by a word of a shell's script."""
+    """Return whether a command appears to start etcd, either directly or through ``env`` or a shell script."""
     if not words:
         return False
     if _ETCD.fullmatch(os.path.basename(words[0])):

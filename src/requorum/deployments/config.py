@@ -1,4 +1,4 @@
-"""How a member is configured, whatever the kind of deployment."""
+"""A member's configuration, in the same form for every kind of deployment."""
 
 from __future__ import annotations
 
@@ -11,9 +11,15 @@ from requorum.hosts.system.peer_transfer import PeerTls
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Setting:
-    """A setting that somebody made: the flag's ``name`` of it, how it is ``spelled`` there, and ``where`` (file and line, as
-    far as that can be told). ``by``: a flag, a variable, a key of the config file, or a feature gate. ``known_in`` are the
-    minor versions of etcd that know it, of those that we know; ``added_in`` are the patch releases that added it."""
+    """An explicitly configured etcd setting.
+
+    - ``name``: the name of the corresponding flag or feature gate
+    - ``spelled``: the setting as written in the configuration
+    - ``where``: the file and line, as precisely as they are known
+    - ``by``: whether it is a flag, an environment variable, a config file key or a feature gate
+    - ``known_in``: the supported etcd minor versions that recognize it
+    - ``added_in``: the patch releases that added it
+    """
 
     name: str
     spelled: str
@@ -25,9 +31,13 @@ class Setting:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Hazard:
-    """A setting that would do harm at the next start: how it is spelled, where it stands, what it would do (``effect``), and
-    what to do about it (``remedy``). ``refuses``: no recovery may begin while it stands. ``flag`` is set if only
-    the etcd versions that know that flag are affected."""
+    """A setting that would cause harm the next time etcd starts.
+
+    - ``setting``, ``where``: the setting as written, and its location
+    - ``effect``, ``remedy``: descriptions of the harm and of the fix
+    - ``refuses``: whether the hazard blocks a recovery
+    - ``flag``: if set, only etcd versions that recognize this flag are affected
+    """
 
     kind: str
     setting: str
@@ -41,13 +51,17 @@ class Hazard:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class MemberConfig:
-    """What a member's config file, env file or manifest says.
+    """A member's configuration, read from its config file, env file or manifest.
 
-    ``endpoint`` is where clients reach it; ``quota`` is in bytes; the last three are files on its host, empty without
-    TLS. ``certificates`` are all certificate files that the member itself runs with, ``peer`` what it shows
-    its peers. ``corrupt_check``: at its start it compares its data with theirs before it serves.
-    ``settings`` are all that were made and ``hazards`` those of them that do
-    harm whatever the disks hold; ``unsafe_no_fsync``: what it acknowledged need not be on its disk.
+    - ``endpoint``: the client URL
+    - ``quota``: the backend quota in bytes
+    - ``ca``, ``cert``, ``key``: TLS files on the host for connecting as a client; empty without TLS
+    - ``certificates``: all certificate files that the member itself uses
+    - ``peer``: the TLS files for peer connections
+    - ``corrupt_check``: whether the member compares its data with its peers' before it starts serving
+    - ``settings``: all explicitly configured settings
+    - ``hazards``: the settings that are harmful regardless of the data on disk
+    - ``unsafe_no_fsync``: whether acknowledged writes may be missing from the disk
     """
 
     name: str
@@ -72,5 +86,5 @@ class MemberConfig:
 
     @property
     def founder_id(self) -> int:
-        """The member id that etcd gives whoever founds a cluster with these peer URLs and this token."""
+        """The member ID that etcd derives from the peer URLs and the token when it bootstraps a new cluster."""
         return identity.member_id(self.peer_urls, self.token)

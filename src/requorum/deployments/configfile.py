@@ -1,8 +1,8 @@
 """Read and edit etcd's config file.
 
-etcd converts the YAML to JSON with sorted keys, and Go's JSON decoder matches keys in any case. So among spellings of one
-key, the last in sorted order wins, wherever it is in the file. Null leaves a setting as it was. No value is converted:
-``name: 1`` is an error.
+etcd converts the YAML to JSON with sorted keys, and Go's JSON decoder matches keys case-insensitively. If keys differ
+only in case, the last in sorted order therefore wins, regardless of its position in the file. A null value leaves the
+setting unchanged. Types are never coerced, so ``name: 1`` is an error.
 """
 
 from collections.abc import Iterator, Mapping
@@ -16,7 +16,7 @@ from requorum.deployments.valuetypes import Kind
 from requorum.errors import RequorumError
 
 _SECTIONS = {"client-transport-security": "", "peer-transport-security": "peer-"}
-"""The TLS sections, with the prefix that their keys have as flags."""
+"""The TLS sections of the config file, mapped to the prefix of the corresponding flags."""
 _TOP_KEYS: dict[str, Kind] = {**valuetypes.KEYS, **dict.fromkeys(_SECTIONS, "mapping")}
 _TLS_KEYS: dict[str, Kind] = {
     **dict.fromkeys(("cert-file", "key-file", "trusted-ca-file", "client-cert-file", "client-key-file"), "string"),
@@ -26,9 +26,11 @@ _TLS_KEYS: dict[str, Kind] = {
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Entry:
-    """A setting under its flag's ``name``, with its ``key`` and ``source`` text as written.
+    """One setting in etcd's config file.
 
-    ``expected`` describes the right value if etcd rejects this one.
+    - ``name``: the name of the corresponding flag
+    - ``key``, ``source``: the key and the value as written
+    - ``expected``: a description of the valid values if etcd rejects this one, otherwise empty
     """
 
     name: str
@@ -40,13 +42,13 @@ class Entry:
 
 
 def entries(raw: bytes, path: str) -> list[Entry]:
-    """Return the settings in the order in which etcd applies them; raises RequorumError if it cannot parse the file."""
+    """Return the settings in the order in which etcd applies them. Raise RequorumError if the file cannot be parsed."""
     parsed = _load(raw, path)
     return list(_entries(parsed.text, parsed.root, _TOP_KEYS, ""))
 
 
 def edited(raw: bytes, changes: Mapping[str, str], path: str) -> bytes:
-    """Return the file with top-level settings changed, each at the key that takes effect."""
+    """Return the file with top-level settings changed. If a key is repeated, edit the one that takes effect."""
     parsed = _load(raw, path)
     data = parsed.root.plain()
     for name, value in changes.items():
@@ -62,7 +64,7 @@ def _typed(text: str) -> int | bool:
 def _load(raw: bytes, path: str) -> Document:
     parsed = document.load(raw, path)
     if not isinstance(parsed.root.value, dict):
-        raise RequorumError(f"{path}: it is no etcd config file", hint="it must hold 'key: value' lines")
+        raise RequorumError(f"{path}: not an etcd config file", hint="the file must contain 'key: value' lines")
     return parsed
 
 
@@ -80,7 +82,7 @@ def _entries(text: str, mapping: Node, kinds: Mapping[str, Kind], prefix: str) -
             continue
         kind = kinds[name]
         if kind in ("urls", "state") and winners[name] != key:
-            kind = "string"  # etcd checks the content only of the value that takes effect
+            kind = "string"  # etcd validates only the value that takes effect
         expected = valuetypes.expected_in_file(kind, value)
         if name in _SECTIONS and not expected:
             yield from _entries(text, node, _TLS_KEYS, _SECTIONS[name])

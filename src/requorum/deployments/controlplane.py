@@ -1,7 +1,7 @@
-"""What of Kubernetes writes to etcd from static pods: the API server, the controller-manager, the scheduler.
+"""Stop and restart the static pods of the Kubernetes API server, controller manager and scheduler.
 
-They are taken out of kubelet's folder as etcd's own manifest is, stopped, and come back unchanged: the API server first,
-the others once it is ready.
+These pods cause writes to etcd. They are fenced by moving their manifests out of kubelet's manifest directory, and the
+manifests are later restored unchanged. The API server starts first, and the others follow once it is ready.
 """
 
 import os
@@ -19,13 +19,16 @@ from requorum.hosts.parallel import parallel_map
 from requorum.hosts.system import cri, net, processes
 
 PROGRAMS = ("kube-apiserver", "kube-controller-manager", "kube-scheduler")
-"""In the order in which they are stopped, and in which they come back."""
+"""The control plane components, in the order in which they are stopped and started."""
 READY_SECONDS = 120.0
 GRACE_SECONDS = processes.STOP_SECONDS / 2
 """The time between SIGTERM and SIGKILL while etcd may be serving."""
 GRACE_WITHOUT_ETCD = 0.5
-"""The same while etcd has no leader. An API server then cannot finish a request or its own shutdown, which writes to etcd, so
-waiting only adds downtime. It keeps no state of its own. The other two programs exit at once."""
+"""The seconds between SIGTERM and SIGKILL while etcd has no leader.
+
+The API server then cannot finish a request or its own shutdown, which writes to etcd, so waiting only adds downtime. It
+keeps no local state. The controller manager and the scheduler exit immediately.
+"""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -36,22 +39,22 @@ class _Read:
 
 
 def find(host: Connection, local: Kubelet) -> tuple[ControlPod, ...]:
-    """The control plane's pods on a host, fenced or not, in their order."""
+    """Return the control plane pods on a host, including fenced ones, in start order."""
     pods = []
     for name in parked_manifests.names(host, local.folder):
         path = local.folder / name
-        read = _read(host, path)
-        if read is not None:
+        component = _read(host, path)
+        if component is not None:
             pods.append(
                 ControlPod(
                     manifest=str(path),
-                    program=read.program,
-                    pod=f"{read.pod.name}-{local.node}",
-                    namespace=read.pod.namespace,
+                    program=component.program,
+                    pod=f"{component.pod.name}-{local.node}",
+                    namespace=component.pod.namespace,
                     socket=local.socket,
                     fenced_by=parked_manifests.fenced_by(host, path),
                     fences=parked_manifests.fences(host, path),
-                    images=read.pod.images,
+                    images=component.pod.images,
                 )
             )
     if local.fault and local.unit.main_pid and not pods:
@@ -76,7 +79,7 @@ def _read(host: Connection, path: Path) -> _Read | None:
 
 
 def fence(host: Connection, pods: Sequence[ControlPod], run: str) -> None:
-    """Take their manifests out of kubelet's folder. Fences of other runs stay: they have these pods in common."""
+    """Move the pods' manifests out of the manifest directory. Fences that other runs hold on the same pods remain."""
     for pod in pods:
         parked_manifests.fence_shared(host, Path(pod.manifest), run)
 
@@ -87,21 +90,26 @@ def stop(
     programs: Sequence[str] = PROGRAMS,
     grace: float = GRACE_SECONDS,
 ) -> None:
-    """End their processes, kubelet being stopped, and see in the runtime that they are gone where it answers. Ended as well
-    are those ``programs`` where somebody has moved their manifests away. What outlasts ``grace`` seconds is killed."""
-    lines = [read.command for pod in pods if (read := _read(host, Path(pod.manifest)))]
-    host.call(processes.stop_commands, lines, programs, grace)
+    """Stop the pods' processes, killing any that outlive ``grace`` seconds. kubelet must already be stopped.
+
+    Also stop any process that runs one of ``programs``, in case its manifest was moved manually. If the container
+    runtime responds, wait until it reports that the containers are gone.
+    """
+    command_lines = [component.command for pod in pods if (component := _read(host, Path(pod.manifest)))]
+    host.call(processes.stop_commands, command_lines, programs, grace)
 
     def wait_gone(pod: ControlPod) -> None:
         deadline = time.monotonic() + processes.STOP_SECONDS
-        while left := _running(host, pod):
+        while containers := _running(host, pod):
             if time.monotonic() > deadline:
                 raise RequorumError(
-                    f"container {left[0][:12]} of {pod.pod} does not end",
-                    hint="crictl stop, or ctr tasks kill, ends it",
+                    f"container {containers[0][:12]} of pod {pod.pod} did not stop",
+                    hint="stop the container with `crictl stop` or `ctr tasks kill`",
                 )
             time.sleep(0.2)
-            host.call(processes.stop_commands, lines, programs, grace)  # kubelet may have begun it with its last breath
+            host.call(
+                processes.stop_commands, command_lines, programs, grace
+            )  # kubelet may have begun it with its last breath
 
     parallel_map(wait_gone, pods)
 
@@ -114,29 +122,29 @@ def _running(host: Connection, pod: ControlPod) -> tuple[str, ...]:
 
 
 def give_back(host: Connection, pods: Sequence[ControlPod], run: str) -> None:
-    """Let kubelet have their manifests again, as they were, unless another run fences them, too; it starts them."""
+    """Lift this run's fence on the pods. Each manifest is restored for kubelet unless another run also fences it."""
     for pod in pods:
         parked_manifests.release(host, Path(pod.manifest), run)
 
 
 def ready_url(host: Connection, pod: ControlPod) -> str:
-    """Where an API server says whether it is ready."""
-    read = _read(host, Path(pod.manifest))
-    flags = settings.from_flags(read.command) if read else {}
+    """Return the URL of an API server's readiness endpoint."""
+    component = _read(host, Path(pod.manifest))
+    flags = settings.from_flags(component.command) if component else {}
     address = flags.get("bind-address", "")
     if not address.strip("0.:"):
-        address = "127.0.0.1"  # it listens everywhere
+        address = "127.0.0.1"  # the server listens on all addresses
     return f"https://{address}:{flags.get('secure-port') or '6443'}/readyz"
 
 
 def wait_ready(host: Connection, pod: ControlPod) -> str:
-    """Wait until an API server serves; returns why it does not, empty when it does."""
+    """Wait until an API server is ready. Return an empty string on success, or the reason after a timeout."""
     url = ready_url(host, pod)
     deadline = time.monotonic() + READY_SECONDS
     while True:
-        answer = host.call(net.ready, url)
-        if not answer:
+        problem = host.call(net.ready, url)
+        if not problem:
             return ""
         if time.monotonic() > deadline:
-            return f"{pod.pod} is not ready after {READY_SECONDS:.0f} s: {answer}"
+            return f"{pod.pod} is not ready after {READY_SECONDS:.0f} s: {problem}"
         time.sleep(0.2)

@@ -1,7 +1,8 @@
-"""Read and edit the files of systemd's ``EnvironmentFile=`` (systemd.exec(5)).
+"""Read and edit the files named by systemd's ``EnvironmentFile=`` (systemd.exec(5)).
 
-A value is any number of quoted parts and then an unquoted rest, in which quotes and ``#`` are ordinary characters. Both CR
-and LF end a line. Nothing is expanded. Texts come from :func:`hostfile.decode`, so comments may be in any encoding.
+A value consists of any number of quoted parts followed by an unquoted part, in which quotes and ``#`` are ordinary
+characters. Both CR and LF end a line. Variables are not expanded. The text comes from :func:`hostfile.decode`, so
+comments may be in any encoding.
 """
 
 import re
@@ -19,7 +20,7 @@ _ASSIGNMENT = (
 )
 _STATEMENT = re.compile(rf"[#;][^\r\n]*|{_ASSIGNMENT}", re.DOTALL)
 _STATEMENT_BEFORE_254 = re.compile(rf"[#;](?:[^\r\n\\]|\\.?)*|{_ASSIGNMENT}", re.DOTALL)
-"""Before systemd 254, a backslash also continues a comment."""
+"""The statement syntax before systemd 254, in which a trailing backslash also continues a comment."""
 _NAME = re.compile(r"[A-Za-z_][A-Za-z0-9_]*")
 _PLAIN = re.compile(r"[A-Za-z0-9_@%+=:,./-]*")
 _LINE_END = re.compile(r"\r\n?|\n")
@@ -28,7 +29,7 @@ _NOT_UTF8 = re.compile(f"[\ud800-\udfff\ufdd0-\ufdef{_NONCHARACTERS}]")
 
 
 class Rejected(RequorumError):
-    """systemd does not load the file: the unit fails, or starts without the file if that is optional."""
+    """Raised for an env file that systemd cannot load. The unit then fails, or skips the file if it is optional."""
 
     def __init__(self, where: str, problem: str) -> None:
         super().__init__(f"{where}: systemd rejects the whole file: {problem}", hint="save the file as UTF-8 text")
@@ -36,7 +37,7 @@ class Rejected(RequorumError):
 
 
 class _Assignment(NamedTuple):
-    """``start`` and ``end`` enclose the value as written."""
+    """One variable assignment. ``start`` and ``end`` are the offsets of its value in the text."""
 
     name: str
     value: str
@@ -65,25 +66,25 @@ def _effective(text: str, statement: re.Pattern[str] = _STATEMENT) -> dict[str, 
 
 
 def read(host: Connection, path: str) -> str:
-    """Return the text of a file that passes :func:`check`; raises OSError or RequorumError."""
+    """Read and validate an env file, and return its text. Raise OSError or RequorumError on failure."""
     text = hostfile.decode(hostfile.read(host, path))
     check(text, path)
     return text
 
 
 def check(text: str, path: str) -> None:
-    """Raise Rejected if systemd does not load the file, and RequorumError if its meaning depends on systemd's version."""
+    """Raise Rejected if systemd cannot load the file, or RequorumError if its meaning depends on the systemd version."""
     if "\0" in text:
         line = text.count("\n", 0, text.index("\0")) + 1
-        raise Rejected(f"{path}:{line}", "a NUL byte, as in UTF-16")
+        raise Rejected(f"{path}:{line}", "a NUL byte (the file may be UTF-16)")
     if line := doubtful_line(text):
         raise RequorumError(
-            f"{path}:{line}: a comment that ends in a backslash: whether the next line counts depends on systemd's version",
+            f"{path}:{line}: the comment ends in a backslash, so some systemd versions ignore the next line",
             hint="remove the backslash",
         )
     for entry in _assignments(text) if _NOT_UTF8.search(text) else ():
         if _NOT_UTF8.search(entry.name + entry.value):
-            raise Rejected(f"{path}:{entry.line}", "an assignment that is not UTF-8")
+            raise Rejected(f"{path}:{entry.line}", "an assignment that is not valid UTF-8")
 
 
 def parse(text: str) -> dict[str, str]:
@@ -92,21 +93,22 @@ def parse(text: str) -> dict[str, str]:
 
 
 def lines(text: str) -> dict[str, int]:
-    """Return the line of each variable's last assignment."""
+    """Return the line number of each variable's last assignment."""
     return {name: entry.line for name, entry in _effective(text).items()}
 
 
 def doubtful_line(text: str) -> int:
-    """Return the line of a comment whose trailing backslash changes the variables before systemd 254, or 0."""
+    """Return the line number of a comment whose trailing backslash changes the result before systemd 254, or 0."""
     if not re.search(r"\\[\r\n]", text) or _effective(text) == _effective(text, _STATEMENT_BEFORE_254):
         return 0
     return min(entry.line for entry in set(_assignments(text)) ^ set(_assignments(text, _STATEMENT_BEFORE_254))) - 1
 
 
 def edited(text: str, changes: Mapping[str, str]) -> str:
-    """Return the file with variables set at their last assignment. Every other byte is kept.
+    """Return the file with ``changes`` applied, preserving all other bytes.
 
-    A new variable goes at the end, or at the start if an open quote or a trailing backslash would swallow it there.
+    An existing variable is changed at its last assignment. A new variable is appended, or prepended if the file ends
+    with an unclosed quote or a backslash.
     """
     newline = hostfile.line_end(text)
     for name, value in changes.items():
@@ -114,8 +116,10 @@ def edited(text: str, changes: Mapping[str, str]) -> str:
             text = text[: entry.start] + _quoted(value) + text[entry.end :]
             continue
         line = f"{name}={_quoted(value)}{newline}"
-        longer = text + (newline if text and not text.endswith("\n") else "") + line
-        text = longer if parse(longer) == {**parse(text), name: value} and not doubtful_line(longer) else line + text
+        appended = text + (newline if text and not text.endswith("\n") else "") + line
+        text = (
+            appended if parse(appended) == {**parse(text), name: value} and not doubtful_line(appended) else line + text
+        )
     return text
 
 

@@ -1,12 +1,12 @@
-"""The names of etcd's flags, and which minor versions know them.
+"""The names of etcd's flags, and the minor versions that support each flag.
 
-Asked of the programs themselves (3.4.23, 3.5.1, 3.5.16, 3.5.30, 3.6.16, 3.7.3): ``etcd --NAME=x --version`` tells a flag
-that is not defined from one that is, and a boolean one from the others. A flag that any release of a minor version knows
-counts as known to it. The flags that patch releases added come from the source of each release, up to 3.4.45 and 3.5.33.
+The lists come from probing etcd 3.4.23, 3.5.1, 3.5.16, 3.5.30, 3.6.16 and 3.7.3 with ``etcd --NAME=x --version``, which
+shows whether a flag is defined and whether it is boolean. A minor version supports a flag if any of its releases does.
+Flags added in patch releases were taken from the source code of each release, up to 3.4.45 and 3.5.33.
 """
 
 MINORS = ("3.4", "3.5", "3.6", "3.7")
-"""The minor versions of which every flag is known."""
+"""The etcd minor versions for which the flag lists are complete."""
 
 _KNOWN_IN: tuple[tuple[tuple[str, ...], str], ...] = (
     (
@@ -132,16 +132,16 @@ BOOLEANS = frozenset(
     for word in words.split()
 )
 WITHOUT_VALUE = BOOLEANS | {"help", "snapshot"}
-"""The flags that never take the next word."""
+"""Flags that never consume the next argument as their value."""
 
 _VERSIONS = {name: minors for minors, names in _KNOWN_IN for name in names.split()}
 _GATES = {name: minors for minors, names in _GATES_IN for name in names.split()}
 KNOWN = frozenset(_VERSIONS)
-"""Every flag that some version knows."""
+"""All flags that at least one etcd version supports."""
 
 
 def known_in(flag: str) -> tuple[str, ...]:
-    """The minor versions that know a flag; none where no version that we know does."""
+    """Return the etcd minor versions that support a flag, or an empty tuple for an unknown flag."""
     return _VERSIONS.get(flag, ())
 
 
@@ -151,5 +151,5 @@ def added_in(flag: str) -> tuple[str, ...]:
 
 
 def gate_known_in(gate: str) -> tuple[str, ...]:
-    """The minor versions that know a feature gate."""
+    """Return the etcd minor versions that support a feature gate."""
     return _GATES.get(gate, ())

@@ -1,4 +1,4 @@
-"""Booleans, integers and durations in the syntax of Go's standard library, which etcd's flags and variables use."""
+"""Parse booleans, integers and durations as Go's standard library does for etcd's flags and variables."""
 
 import re
 

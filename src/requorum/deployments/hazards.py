@@ -1,6 +1,6 @@
-"""Settings with the place where each stands, and those of them that do harm whatever the disks hold.
+"""Record where each etcd setting is defined, and detect settings that are harmful regardless of the data on disk.
 
-What does harm only on certain disks, or with certain programs, is the verdict's (:mod:`requorum.verdict.checks.settings`).
+Checks that depend on the data or the etcd version are in :mod:`requorum.verdict.checks.settings`.
 """
 
 from collections.abc import Mapping, Sequence
@@ -16,8 +16,11 @@ _SHOWN_WITH_VALUE = (FORCE_NEW_CLUSTER, "unsafe-no-fsync")
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Made:
-    """A setting with its value. ``counts``: etcd goes by it (a variable behind a config file, say, does not).
-    ``expected`` describes the right value if etcd rejects this one."""
+    """A setting and its configured value.
+
+    - ``effective``: whether etcd uses the value; for example, it ignores variables if it has a config file
+    - ``expected``: a description of the valid values if etcd rejects this one, otherwise empty
+    """
 
     setting: Setting
     value: str
@@ -31,7 +34,7 @@ def _setting(name: str, spelled: str, where: str, by: Literal["flag", "variable"
 
 
 def by_flag(flag: settings.Flag, where: str) -> Made:
-    """A flag of etcd's command line."""
+    """Return the setting that a command-line flag defines."""
     spelled = f"--{flag.name}" + (f"={flag.value}" if flag.name in _SHOWN_WITH_VALUE else "")
     return Made(
         setting=_setting(flag.name, spelled, where, "flag"),
@@ -41,7 +44,7 @@ def by_flag(flag: settings.Flag, where: str) -> Made:
 
 
 def by_variable(variable: str, value: str, where: str) -> Made:
-    """A variable of etcd's environment."""
+    """Return the setting that an environment variable defines."""
     name = settings.flag_of(variable)
     spelled = variable + (f"={value}" if name in _SHOWN_WITH_VALUE else "")
     return Made(
@@ -52,8 +55,8 @@ def by_variable(variable: str, value: str, where: str) -> Made:
 
 
 def of_config_file(text: str, path: str) -> list[Made]:
-    """Return a config file's settings with their lines. ``text`` comes from :func:`hostfile.decode`."""
-    made = []
+    """Return a config file's settings with their line numbers. ``text`` must come from :func:`hostfile.decode`."""
+    entries = []
     for entry in configfile.entries(hostfile.encode(text), path):
         setting = _setting(
             name=entry.name,
@@ -61,12 +64,12 @@ def of_config_file(text: str, path: str) -> list[Made]:
             where=f"{path}:{entry.line}",
             by="key",
         )
-        made.append(Made(setting=setting, value="" if entry.expected else str(entry.value), expected=entry.expected))
-    return made
+        entries.append(Made(setting=setting, value="" if entry.expected else str(entry.value), expected=entry.expected))
+    return entries
 
 
-def _gates(made: Sequence[Made]) -> list[Setting]:
-    """The feature gates that settings name, each as a setting of its own."""
+def _gates(entries: Sequence[Made]) -> list[Setting]:
+    """Return a separate Setting for each feature gate listed in ``feature-gates``."""
     return [
         Setting(
             name=gate,
@@ -75,7 +78,7 @@ def _gates(made: Sequence[Made]) -> list[Setting]:
             by="gate",
             known_in=flagnames.gate_known_in(gate),
         )
-        for entry in made
+        for entry in entries
         if entry.setting.name == "feature-gates" and entry.counts
         for gate in (word.partition("=")[0].strip() for word in entry.value.split(","))
         if gate
@@ -83,16 +86,17 @@ def _gates(made: Sequence[Made]) -> list[Setting]:
 
 
 def inspected(config: MemberConfig, made: Sequence[Made]) -> MemberConfig:
-    """A member's configuration with where its settings stand, and which of them do harm.
+    """Return ``config`` with its ``settings``, ``hazards`` and ``unsafe_no_fsync`` fields filled in.
 
-    ``made`` in the order in which they count: of two with one name the later one holds. A variable that a flag repeats is
-    fatal to every etcd from 3.4 on, whatever its value ("is shadowed by corresponding command-line flag", pkg/flags).
+    The settings must be ordered from lowest to highest precedence. etcd 3.4 and later refuse to start if a setting is
+    given as both a variable and a flag, whatever the values ("is shadowed by corresponding command-line flag",
+    pkg/flags).
     """
-    last = {entry.setting.name: entry for entry in made if entry.counts}
+    effective = {entry.setting.name: entry for entry in made if entry.counts}
     by_flags = {entry.setting.name: entry.setting for entry in made if entry.setting.by == "flag"}
     reads_file = any(entry.setting.by == "key" for entry in made) or not all(entry.counts for entry in made)
     hazards = [_invalid(entry) for entry in made if entry.expected and (entry.counts or entry.setting.by == "flag")]
-    for name, entry in last.items():
+    for name, entry in effective.items():
         if not gosyntax.boolean(entry.value):
             continue
         if name == FORCE_NEW_CLUSTER:
@@ -102,12 +106,12 @@ def inspected(config: MemberConfig, made: Sequence[Made]) -> MemberConfig:
         elif name == "enable-v2":
             hazards.append(_v2(entry.setting))
     if not reads_file:
-        seen: set[str] = set()
+        reported: set[str] = set()
         for entry in made:
             flag = by_flags.get(entry.setting.name)
             known = entry.setting.name in flagnames.KNOWN
-            if entry.setting.by == "variable" and flag is not None and known and entry.setting.name not in seen:
-                seen.add(entry.setting.name)
+            if entry.setting.by == "variable" and flag is not None and known and entry.setting.name not in reported:
+                reported.add(entry.setting.name)
                 hazards.append(_shadowed(entry.setting, flag))
     return replace(
         config,
@@ -123,7 +127,7 @@ def _invalid(entry: Made) -> Hazard:
         kind="invalid-value",
         setting=entry.setting.spelled.rstrip(":"),
         where=entry.setting.where,
-        effect=f"etcd refuses to start, because it expects {entry.expected}",
+        effect=f"etcd refuses to start because it expects {entry.expected}",
         remedy="correct the value",
         level="danger",
         refuses=True,
@@ -136,9 +140,9 @@ def _forced(setting: Setting) -> Hazard:
         kind="force-new-cluster",
         setting=setting.spelled,
         where=setting.where,
-        effect="etcd would throw all other members out of its membership at its start and serve as a cluster of one: its "
-        "history would part from theirs, and what they alone hold would be lost",
-        remedy="take it out there",
+        effect="on startup, etcd would drop all other members and serve as a single-member cluster; its "
+        "timeline would diverge from theirs, and writes that only they hold would be lost",
+        remedy="remove the setting",
         level="danger",
         refuses=True,
     )
@@ -149,9 +153,9 @@ def _unsynced(setting: Setting) -> Hazard:
         kind="unsafe-no-fsync",
         setting=setting.spelled,
         where=setting.where,
-        effect="etcd acknowledges writes that are not on its disk: after a power cut its log may lack some of them, and "
-        "nothing on the disk shows that",
-        remedy="take it out there before this cluster is trusted with data again",
+        effect="etcd acknowledges writes before they reach the disk, so a power failure can drop them from the "
+        "WAL without a trace",
+        remedy="remove the setting before you rely on this cluster again",
         level="danger",
     )
 
@@ -161,9 +165,10 @@ def _v2(setting: Setting) -> Hazard:
         kind="enable-v2",
         setting=setting.spelled,
         where=setting.where,
-        effect="clients could write to etcd's old v2 store, which lies in the .snap files and the log, not in the db: a "
-        "rebuild brings back v3 data only",
-        remedy="look for v2 data first: ETCDCTL_API=2 etcdctl ls -r on a copy, or etcdutl check v2store (3.5)",
+        effect="clients can write to the legacy v2 store, but a rebuild restores only v3 data (v2 data is in "
+        "the .snap files and the WAL, not in the db)",
+        remedy="check for v2 data first with `ETCDCTL_API=2 etcdctl ls -r` on a copy, or with "
+        "`etcdutl check v2store` (etcd 3.5)",
         level="warning",
     )
 
@@ -174,18 +179,18 @@ def _shadowed(variable: Setting, flag: Setting) -> Hazard:
         kind="shadowed",
         setting=name,
         where=variable.where,
-        effect=f"etcd 3.4 and later refuse to start with it beside the flag --{flag.name} ({flag.where}), even where both say "
-        f"the same, or the variable is empty",
-        remedy="keep one of the two",
+        effect=f"etcd 3.4 and later refuse to start if both this variable and the flag --{flag.name} "
+        f"({flag.where}) are set, even if the values match or the variable is empty",
+        remedy="remove either the variable or the flag",
         level="danger",
         refuses=True,
     )
 
 
-def of_environment(environment: Mapping[str, str], places: Mapping[str, str], usual: str) -> list[Made]:
-    """The ETCD_* variables, with the place of each as far as it is known."""
+def of_environment(environment: Mapping[str, str], places: Mapping[str, str], default_location: str) -> list[Made]:
+    """Return the settings that ETCD_* variables define, each with its location or else ``default_location``."""
     return [
-        by_variable(name, value, places.get(name) or usual)
+        by_variable(name, value, places.get(name) or default_location)
         for name, value in environment.items()
         if settings.flag_of(name)
     ]

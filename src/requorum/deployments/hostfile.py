@@ -11,24 +11,24 @@ MAX_BYTES = 1 << 20
 
 
 class OverLimit(UsageError):
-    """A file exceeds a limit of requorum. The program that owns the file may still accept it."""
+    """Raised when a file exceeds one of requorum's limits. The program that owns the file may still accept it."""
 
     def __init__(self, where: str, problem: str) -> None:
         super().__init__(f"{where}: {problem}", hint="check that this is the right file, or make it smaller")
 
 
 def read(host: Connection, path: Path | str) -> bytes:
-    """Return a file's bytes; raises OSError or OverLimit. At most one byte beyond the limit is read."""
+    """Read a file from a host. Raise OSError on failure, or OverLimit after reading one byte more than the limit."""
     raw = host.call(files.read_begin, Path(path), MAX_BYTES + 1)
     check_size(raw, str(path))
     return raw
 
 
 def rewrite(host: Connection, path: Path | str, run: str, change: Callable[[bytes], bytes]) -> None:
-    """Replace a file by ``change`` of its original, which stays set aside for a rollback of ``run``."""
+    """Replace a file with the result of calling ``change`` on its original content. Keep the original for a rollback."""
     host.call(files.keep_aside, Path(path), run)
-    kept = files.aside(Path(path), run)
-    host.call(files.write_like, Path(path), change(read(host, kept)), kept)
+    original = files.aside(Path(path), run)
+    host.call(files.write_like, Path(path), change(read(host, original)), original)
 
 
 def check_size(raw: bytes, path: str) -> None:
@@ -38,15 +38,15 @@ def check_size(raw: bytes, path: str) -> None:
 
 
 def decode(raw: bytes) -> str:
-    """Decode UTF-8, keeping any other byte as a surrogate that :func:`encode` restores."""
+    """Decode UTF-8, preserving invalid bytes as surrogates that :func:`encode` restores."""
     return raw.decode(errors="surrogateescape")
 
 
 def encode(text: str) -> bytes:
-    """Reverse :func:`decode`."""
+    """Encode text as UTF-8, restoring the invalid bytes that :func:`decode` preserved."""
     return text.encode(errors="surrogateescape")
 
 
 def line_end(text: str) -> str:
-    """Return the line end to use for lines that are added to ``text``."""
+    """Return the line ending to use for lines that are added to ``text``."""
     return "\r\n" if "\r\n" in text else "\n"

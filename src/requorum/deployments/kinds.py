@@ -1,4 +1,4 @@
-"""The kinds of deployment under one set of names: whoever acts on a member does not ask what kind it is."""
+"""A common interface to all kinds of deployment, so that callers do not need to know how a member is deployed."""
 
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass
@@ -8,16 +8,16 @@ from typing import Generic, Never, Protocol, TypeVar, cast
 from requorum.deployments.config import MemberConfig
 from requorum.deployments.container import discovery
 from requorum.deployments.container import driver as _container
-from requorum.deployments.container import manual_commands as _container_by_hand
+from requorum.deployments.container import manual_commands as _container_commands
 from requorum.deployments.container.values import ContainerDeployment
 from requorum.deployments.process import driver as _process
-from requorum.deployments.process import manual_commands as _process_by_hand
+from requorum.deployments.process import manual_commands as _process_commands
 from requorum.deployments.process.values import ProcessDeployment
 from requorum.deployments.staticpod import driver as _staticpod
-from requorum.deployments.staticpod import manual_commands as _staticpod_by_hand
+from requorum.deployments.staticpod import manual_commands as _staticpod_commands
 from requorum.deployments.staticpod.values import NamedPod, StaticPodDeployment
 from requorum.deployments.systemd import driver as _systemd
-from requorum.deployments.systemd import manual_commands as _systemd_by_hand
+from requorum.deployments.systemd import manual_commands as _systemd_commands
 from requorum.deployments.systemd.values import NamedUnit, SystemdDeployment
 from requorum.deployments.values import Deployment, Named
 from requorum.hosts.connection import Connection
@@ -28,8 +28,16 @@ D_contra = TypeVar("D_contra", bound=Deployment, contravariant=True)
 
 
 class Driver(Protocol[D_contra]):
-    """What each kind can do; the modules say how. ``STARTS_AT_ONCE``: its supervisor starts it as soon as its configuration is
-    back."""
+    """The operations on a deployed member. Each kind of deployment implements them in its ``driver`` module.
+
+    ``STARTS_WHEN_UNFENCED`` is true if the supervisor starts etcd as soon as its configuration is back in place.
+
+    Three functions return a description of a problem, or an empty string if they find none:
+
+    - ``start_blocker``: why the member would fail to start; checked before any data is moved
+    - ``supervisor_problem``: why the supervisor is not running the member; checked during a survey
+    - ``failure_reason``: why the member is not running after requorum started it
+    """
 
     STARTS_AT_ONCE: bool
 
@@ -44,7 +52,7 @@ class Driver(Protocol[D_contra]):
         deployment: D_contra,
         run: str,
         changes: Mapping[str, str],
-        for_now: Mapping[str, str],
+        temporary: Mapping[str, str],
         /,
     ) -> None: ...
     def amend(self, host: Connection, deployment: D_contra, run: str, changes: Mapping[str, str], /) -> None: ...
@@ -63,7 +71,7 @@ class Driver(Protocol[D_contra]):
 
 
 class ByHand(Protocol[D_contra]):
-    """What a person would type instead, a line each; ``fence_at`` says where the fence stands."""
+    """The shell commands that an operator can run in place of the driver's operations."""
 
     def fence_at(self, deployment: D_contra, /) -> str: ...
     def fence(self, deployment: D_contra, run: str, /) -> tuple[Line, ...]: ...
@@ -72,7 +80,7 @@ class ByHand(Protocol[D_contra]):
         deployment: D_contra,
         run: str,
         changes: Mapping[str, str],
-        for_now: Mapping[str, str],
+        temporary: Mapping[str, str],
         config: MemberConfig,
         /,
     ) -> tuple[Line, ...]: ...
@@ -82,32 +90,32 @@ class ByHand(Protocol[D_contra]):
 
 @dataclass(frozen=True, slots=True)
 class Kind(Generic[D_contra]):
-    """What can be done with a deployment, and what is typed for it by hand."""
+    """The driver and the manual commands for one kind of deployment."""
 
     acts: Driver[D_contra]
     by_hand: ByHand[D_contra]
 
 
-_PROCESS: Kind[ProcessDeployment] = Kind(_process, _process_by_hand)
-_SYSTEMD: Kind[SystemdDeployment] = Kind(_systemd, _systemd_by_hand)
-_CONTAINER: Kind[ContainerDeployment] = Kind(_container, _container_by_hand)
-_STATIC_POD: Kind[StaticPodDeployment] = Kind(_staticpod, _staticpod_by_hand)
+_PROCESS: Kind[ProcessDeployment] = Kind(_process, _process_commands)
+_SYSTEMD: Kind[SystemdDeployment] = Kind(_systemd, _systemd_commands)
+_CONTAINER: Kind[ContainerDeployment] = Kind(_container, _container_commands)
+_STATIC_POD: Kind[StaticPodDeployment] = Kind(_staticpod, _staticpod_commands)
 KINDS: dict[str, Kind[Never]] = {
     "process": _PROCESS,
     "systemd": _SYSTEMD,
     "container": _CONTAINER,
     "static-pod": _STATIC_POD,
 }
-"""By the ``kind`` of the deployments that each is for."""
+"""The implementation for each value of a deployment's ``kind`` field."""
 
 
 def of(deployment: D) -> Driver[D]:
-    """What can be done with a deployment."""
+    """Return the driver for a deployment."""
     return _kind(deployment).acts
 
 
 def by_hand(deployment: D) -> ByHand[D]:
-    """What is typed for it by hand."""
+    """Return the manual commands for a deployment."""
     return _kind(deployment).by_hand
 
 
@@ -116,8 +124,10 @@ def _kind(deployment: D) -> Kind[D]:
 
 
 def find(host: Connection, named: Named) -> Deployment | None:
-    """A member as it is deployed on its host; None when nothing there runs etcd. Where a unit is named that is not installed,
-    or neither runs nor is to run at boot, and a static pod runs etcd, that pod is meant."""
+    """Discover how etcd is deployed on a host. Return None if no deployment is found.
+
+    If the specified systemd unit is missing, or is neither running nor enabled, prefer a static pod that runs etcd.
+    """
     if isinstance(named, NamedUnit):
         unit = _systemd.find(host, named)
         deployment = unit and discovery.inside(host, unit)
@@ -126,6 +136,6 @@ def find(host: Connection, named: Named) -> Deployment | None:
 
 
 def missing(named: Named) -> str:
-    """What was looked for where :func:`find` found nothing."""
-    unit = f"no unit {named.unit}, and " if isinstance(named, NamedUnit) else ""
-    return f"there is {unit}no manifest in kubelet's folder that runs etcd: is this an etcd host?"
+    """Return the message for a host on which :func:`find` found no deployment."""
+    unit = f"{named.unit} is not installed and " if isinstance(named, NamedUnit) else ""
+    return f"etcd was not found: {unit}no static pod manifest runs etcd; check that this is an etcd host"

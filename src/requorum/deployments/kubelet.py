@@ -1,5 +1,4 @@
-"""kubelet on a host, as its unit and its configuration say: which folder it takes static pods from, which runtime it uses,
-under which name it knows the host."""
+"""Read kubelet's settings from its systemd unit and config files, and check whether it can run static pods."""
 
 import fnmatch
 import os
@@ -19,7 +18,7 @@ from requorum.hosts.system.systemd import Unit
 
 UNIT = "kubelet.service"
 FOLDER = "/etc/kubernetes/manifests"
-"""kubeadm's staticPodPath, and Kubespray's."""
+"""The staticPodPath that kubeadm and Kubespray use."""
 SOCKETS = ("/run/containerd/containerd.sock", "/var/run/crio/crio.sock")
 ROOT = "/var/lib/kubelet"
 CONFIG = f"{ROOT}/config.yaml"
@@ -28,9 +27,16 @@ DF_SECONDS = 10.0
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Kubelet:
-    """``folder`` is its staticPodPath, ``socket`` its runtime's, ``node`` the name that its pods' names end in, ``node_ip``
-    the address that it was told to have (empty where it looks for one itself), ``root`` its own folder, ``logs`` its
-    podLogsDir (empty for the default). ``fault`` says why its files could not be read; the other fields are then guesses."""
+    """The settings of the kubelet on one host.
+
+    - ``manifest_dir``: the staticPodPath
+    - ``socket``: the container runtime's socket
+    - ``node``: the node name, which kubelet appends to the names of static pods
+    - ``node_ip``: the configured node address; empty if kubelet detects it
+    - ``root``: kubelet's root directory
+    - ``logs``: the podLogsDir; empty for the default
+    - ``error``: why the configuration could not be read; if set, the other settings are guesses
+    """
 
     unit: Unit
     folder: Path
@@ -44,72 +50,81 @@ class Kubelet:
 
 
 def read(host: Connection) -> Kubelet:
-    """kubelet as it would start; what nothing says is as kubeadm leaves it."""
+    """Return the settings that kubelet would start with, using kubeadm's defaults for any that are not set."""
     (unit,) = host.call(systemd.show, [UNIT])
     return of_unit(host, unit)
 
 
 def of_unit(host: Connection, unit: Unit) -> Kubelet:
-    """Return the kubelet that ``unit`` starts."""
+    """Return the settings of the kubelet that ``unit`` starts."""
     flags: dict[str, str] = {}
     config: dict[str, Any] = {}
-    fault, cwd = "", unit.working_dir.lstrip("!") or "/"
+    error, cwd = "", unit.working_dir.lstrip("!") or "/"
     try:
         flags = {flag.name.replace("_", "-"): flag.value for flag in settings.flags_of(_words(host, unit))}
         config = _config(host, flags, cwd)
     except Unreachable:
         raise
     except RequorumError as err:
-        fault = err.message
+        error = err.message
     except OSError as err:
-        fault = f"{err.filename}: {err.strerror}"
+        error = f"{err.filename}: {err.strerror}"
     socket = flags.get("container-runtime-endpoint") or str(config.get("containerRuntimeEndpoint") or "")
     if not socket:
         socket = next((path for path in SOCKETS if host.call(files.there, Path(path))), SOCKETS[0])
-    folder = flags.get("pod-manifest-path") or str(config.get("staticPodPath") or FOLDER)
+    directory = flags.get("pod-manifest-path") or str(config.get("staticPodPath") or FOLDER)
     node = flags.get("hostname-override") or _hostname(host)
     return Kubelet(
         unit=unit,
-        folder=Path(unitfile.within(cwd, folder)),
+        folder=Path(unitfile.within(cwd, directory)),
         socket="/" + socket.removeprefix("unix:").lstrip("/"),
         node=node.strip().lower(),
         node_ip=flags.get("node-ip", "").partition(",")[0],
         root=flags.get("root-dir", ROOT),
         thresholds=thresholds.of(flags, config),
         logs=config.get("podLogsDir", ""),
-        fault=f"cannot read kubelet's configuration: {fault}" if fault and unit.there else "",
+        fault=f"cannot read kubelet's configuration: {error}" if error and unit.there else "",
     )
 
 
 def runtime_fault(host: Connection) -> str:
-    """Why its container runtime does not answer; empty where it does."""
+    """Return why kubelet's container runtime does not respond, or an empty string if it does."""
     return host.call(cri.fault_of, read(host).socket)
 
 
 def lacks_image(host: Connection, image: str) -> str:
-    """Which image a pod lacks on this host, and what brings it; empty where none is known to, or the runtime is down."""
+    """Return a message if the host lacks an image that a pod needs.
+
+    Return an empty string if no image is known to be missing or the container runtime is down.
+    """
     socket = read(host).socket
     name = "" if host.call(cri.fault_of, socket) else host.call(image_pins.missing, socket, image)
-    return name and f"its image {name} is not on the host (crictl pull, or ctr -n k8s.io images import, brings it)"
+    return name and f"image {name} is missing on the host (add it with `crictl pull` or `ctr -n k8s.io images import`)"
 
 
 def disk_pressure(host: Connection, written: Mapping[str, int]) -> str:
-    """What kubelet will do about its disks once so many bytes are ``written`` in some folders; empty where nothing."""
-    local = read(host)
-    store = "/var/lib/containers" if "crio" in local.socket else "/var/lib/docker"
-    if "containerd" in local.socket:
-        store = host.call(image_pins.setting, "root") or "/var/lib/containerd"
-    folders = {thresholds.IMAGES: store, thresholds.NODE: local.root}
+    """Return a warning if the planned writes would leave kubelet under disk pressure, or an empty string.
+
+    ``planned_bytes`` maps each directory to the number of bytes that will be written there.
+    """
+    kubelet = read(host)
+    image_store = "/var/lib/containers" if "crio" in kubelet.socket else "/var/lib/docker"
+    if "containerd" in kubelet.socket:
+        image_store = host.call(image_pins.setting, "root") or "/var/lib/containerd"
+    directories = {thresholds.IMAGES: image_store, thresholds.NODE: kubelet.root}
     try:
-        watched = {signal: _file_system(host, folder) for signal, folder in folders.items()}
-        by_device = {_file_system(host, folder).device: size for folder, size in written.items()}
+        watched = {signal: _file_system(host, directory) for signal, directory in directories.items()}
+        by_device = {_file_system(host, directory).device: size for directory, size in written.items()}
     except (commands.ProgramError, IndexError, ValueError) as err:
-        return f"kubelet may be short of disk space; df gave no usable answer ({err})"
-    return thresholds.crossed(local.thresholds, watched, by_device)
+        return f"kubelet may be low on disk space; the check with `df` failed ({err})"
+    return thresholds.crossed(kubelet.thresholds, watched, by_device)
 
 
 def _file_system(host: Connection, folder: str) -> FileSystem:
-    """Where a folder lies, or would lie. Raises ProgramError, or IndexError or ValueError for unexpected output."""
+    """Return the file system of a directory, or of its nearest existing parent.
+
+    Raise ProgramError if ``df`` fails, and IndexError or ValueError if its output is unexpected.
+    """
     path = next((path for path in (Path(folder), *Path(folder).parents) if host.call(files.there, path)), Path("/"))
     argv = ["df", "-B1", "--output=size,avail,source,target", "--", str(path)]
     size, free, device, mount = host.call(commands.run, argv, seconds=DF_SECONDS).out.splitlines()[1].split(None, 3)
@@ -117,38 +132,43 @@ def _file_system(host: Connection, folder: str) -> FileSystem:
 
 
 def runs(host: Connection) -> bool:
-    """Whether it runs now."""
+    """Return whether kubelet is running."""
     (unit,) = host.call(systemd.show, [UNIT])
     return unit.main_pid != 0
 
 
 def unfence(host: Connection, manifest: Path, fenced_by: str) -> None:
-    """Take away the fences of the runs that fence this pod, or have changed its manifest, and the one that it had before. Where
-    another cluster's run keeps kubelet stopped, too, it starts when that one ends."""
+    """Lift the kubelet fences that belong to this pod's cluster.
+
+    These are ``fenced_by`` and the fences of shutdowns, startups and runs that fenced or changed ``manifest``. If a run
+    on another cluster has also fenced kubelet, kubelet stays stopped until that run ends.
+    """
     (unit,) = host.call(systemd.show, [UNIT])
-    others = _others(host, unit, manifest, fenced_by)
-    if own := [fence for fence in unit.fences if fence not in others]:
-        host.call(systemd.unfence, [UNIT], own)
+    foreign = _others(host, unit, manifest, fenced_by)
+    if own_fences := [fence for fence in unit.fences if fence not in foreign]:
+        host.call(systemd.unfence, [UNIT], own_fences)
 
 
 def held(host: Connection, manifest: Path, fenced_by: str) -> str:
-    """Why kubelet will not start this pod for now, although its own run would let it; empty where it will."""
+    """Return a message if a run on another cluster keeps kubelet stopped, or an empty string."""
     (unit,) = host.call(systemd.show, [UNIT])
-    others = " and ".join(_others(host, unit, manifest, fenced_by))
+    foreign = " and ".join(_others(host, unit, manifest, fenced_by))
     return (
-        f"run {others} of another cluster keeps {UNIT} stopped, too: let that end first "
-        "(requorum resume RUN, or requorum rollback RUN)"
-        if others
+        (
+            f"{UNIT} is also fenced by run {foreign} of another cluster; finish that run first with "
+            "`requorum resume RUN` or `requorum rollback RUN`"
+        )
+        if foreign
         else ""
     )
 
 
 def _others(host: Connection, unit: Unit, manifest: Path, fenced_by: str) -> list[str]:
-    own = {fenced_by, parked_manifests.fenced_by(host, manifest)}
+    own_fences = {fenced_by, parked_manifests.fenced_by(host, manifest)}
     return [
         fence
         for fence in unit.fences
-        if fence not in own
+        if fence not in own_fences
         and not is_power_run(fence)
         and not host.call(files.there, parked_manifests.kept_path(manifest, fence))
     ]
@@ -159,7 +179,7 @@ def _hostname(host: Connection) -> str:
 
 
 def _words(host: Connection, unit: Unit) -> list[str]:
-    """Its command line; a word that is a variable alone stands for several (systemd.service(5))."""
+    """Return kubelet's command line, with variables expanded as described in systemd.service(5)."""
     environment = dict(unit.environment)
     for pattern in unit.env_files:
         for path in _matching(host, Path(pattern.lstrip("-"))):
@@ -170,11 +190,11 @@ def _words(host: Connection, unit: Unit) -> list[str]:
             except envfile.Rejected:
                 if pattern not in unit.optional:
                     raise
-    own = unitfile.command(unit, unitfile.lines_of(host, unit))
+    exec_start = unitfile.command(unit, unitfile.lines_of(host, unit))
     return (
-        exec_line.expanded(own.words, unitfile.without_unset(environment, unit.unset))
-        if own.expands
-        else list(own.words)
+        exec_line.expanded(exec_start.words, unitfile.without_unset(environment, unit.unset))
+        if exec_start.expands
+        else list(exec_start.words)
     )
 
 
@@ -187,7 +207,7 @@ def _matching(host: Connection, pattern: Path) -> list[Path]:
 
 
 def _config(host: Connection, flags: Mapping[str, str], cwd: str) -> dict[str, Any]:
-    """Read the files that the flags name. A wrapper script may hide the flags, so kubeadm's file is the default."""
+    """Read the config files named by kubelet's flags. Default to kubeadm's file, since a wrapper may hide the flags."""
     drop_ins = flags.get("config-dir", "")
     path = flags.get("config", "" if drop_ins else CONFIG)
     if path and not host.call(files.there, Path(cwd, path)):

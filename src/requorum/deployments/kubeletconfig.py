@@ -1,4 +1,4 @@
-"""kubelet's configuration: the file of ``--config``, patched by the drop-ins below ``--config-dir``."""
+"""Read kubelet's ``--config`` file and apply the drop-ins from its ``--config-dir``."""
 
 import os
 from collections.abc import Mapping
@@ -22,17 +22,18 @@ _SHAPE = {
     "imageGCHighThresholdPercent": int,
     "mergeDefaultEvictionSettings": bool,
 }
-"""The fields that requorum uses."""
+"""The types of the KubeletConfiguration fields that requorum uses."""
 
 
 class Ambiguous(RequorumError):
-    """kubelet's versions disagree about a drop-in."""
+    """Raised when the effect of a drop-in depends on the kubelet version."""
 
 
 def read(host: Connection, path: str, drop_in_dir: str) -> dict[str, Any]:
-    """Return the fields that requorum uses; raises OSError or RequorumError. Either path may be empty.
+    """Return the kubelet config fields that requorum uses. Raise OSError or RequorumError if they cannot be read.
 
-    kubelet resolves relative paths and fills in the eviction defaults for the main file only, before it applies drop-ins.
+    Either path may be empty. kubelet resolves relative paths and fills in the eviction defaults only for the main file,
+    before it applies the drop-ins.
     """
     config: dict[str, Any] = {}
     if path:
@@ -61,9 +62,10 @@ def _load(host: Connection, path: str) -> document.Document:
 
 
 def _check_drop_in(patch: document.Document, main: Mapping[str, Any]) -> None:
-    """Refuse what kubelet rejects, a key in the wrong case, and a null or another type over the main file's value.
+    """Raise RequorumError if kubelet rejects a drop-in or its effect depends on the kubelet version.
 
-    kubelet 1.31 merges drop-ins into its internal field names and 1.34 into the public ones, which changes the last two.
+    kubelet 1.31 merges drop-ins using its internal field names, while 1.34 uses the public ones. The results differ if
+    a key has the wrong case, or if it overrides a value from the main file with null or another type.
     """
     kubeobject.check(patch, "", _KIND, {})
     if patch.repeated_line:
@@ -73,7 +75,8 @@ def _check_drop_in(patch: document.Document, main: Mapping[str, Any]) -> None:
         name = spellings.get(key.lower())
         if name and (key != name or (name in main and type(node.value) is not type(main[name]))):
             raise Ambiguous(
-                f"{patch.path}:{node.line}: the effect of this key depends on kubelet's version: write {name} with a valid value"
+                f"{patch.path}:{node.line}: the effect of this key depends on the kubelet version; spell it as "
+                f"{name} and give it a valid value"
             )
 
 

@@ -1,7 +1,7 @@
-"""etcd's static pod as its manifest says it: flags, variables, image, and where the container's paths lie on the host.
+"""Read and edit the manifest of etcd's static pod.
 
-A manifest is read as YAML, and changed as little as possible: comments, order and quotes stay. Paths in it are the
-container's; a member's files are the host's, so every path is carried through the volume that holds it.
+Paths in the manifest are container paths, so they are translated to host paths through the pod's volumes. Edits
+preserve comments, order and quoting where possible.
 """
 
 import os
@@ -21,7 +21,7 @@ PATHS = (
     *("data-dir", "wal-dir", "trusted-ca-file", "cert-file", "key-file"),
     *("peer-trusted-ca-file", "peer-cert-file", "peer-key-file", "config-file"),
 )
-"""Settings that name files or folders in the container."""
+"""The etcd settings whose values are paths inside the container."""
 _STRINGS = {kubeobject.ANY_KEY: str}
 _SECURITY = {"runAsUser": int, "runAsGroup": int, "runAsNonRoot": bool}
 _PROBE = dict.fromkeys(("failureThreshold", "initialDelaySeconds", "periodSeconds", "timeoutSeconds"), int)
@@ -45,14 +45,18 @@ _POD = {
         "volumes": [{"name": str, "hostPath": {"path": str, "type": str}}],
     },
 }
-"""The types of the fields that requorum reads, and of others that people often edit."""
+"""The types of the pod fields that requorum reads, and of other commonly edited fields."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class EtcdPod:
-    """The pod that runs etcd. ``settings`` are under the flags' names, their paths the host's; ``container`` is its name
-    in the pod, ``user`` the number of whom it runs as (0 where nothing is said). ``made`` are the settings with where they
-    stand."""
+    """A static pod that runs etcd.
+
+    - ``container``: the name of the etcd container
+    - ``settings``: values by flag name, with paths translated to host paths
+    - ``user``: the numeric user ID; 0 if the manifest does not set one
+    - ``entries``: the settings with their locations in the manifest
+    """
 
     name: str
     namespace: str
@@ -65,7 +69,7 @@ class EtcdPod:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Pod:
-    """Any static pod: its name, and the command line and the image of each of its containers."""
+    """A static pod of any kind, with the command line and image of each container."""
 
     name: str
     namespace: str
@@ -75,24 +79,27 @@ class Pod:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Sight:
-    """A pod that starts etcd, in whatever way, and the folders of the host that it has."""
+    """The name and hostPath directories of a pod that appears to start etcd."""
 
     name: str
     folders: tuple[str, ...]
 
 
 def sight(raw: bytes, path: str) -> Sight | None:
-    """Whether a manifest starts etcd at all, also where :func:`read` does not understand how; None where it does not, or is
-    no pod's. Raises OverLimit."""
+    """Return a summary of the pod if the manifest appears to start etcd, otherwise None.
+
+    Unlike :func:`read`, this also recognizes unsupported ways of starting etcd. Raise OverLimit if the file exceeds a
+    limit.
+    """
     try:
         data = _load(raw, path)
         if kubeobject.type_field(data, "kind") != "Pod":
             return None
         pod = _mapping(data.get("spec"), path, "spec")
-        if not any(command.means_etcd(_argv(row, path)) for row in _rows(pod, "containers", path)):
+        if not any(command.means_etcd(_argv(item, path)) for item in _rows(pod, "containers", path)):
             return None
-        about = _mapping(data.get("metadata") or {}, path, "metadata")
-        return Sight(name=str(about.get("name") or ""), folders=tuple(_host_paths(pod, path).values()))
+        metadata = _mapping(data.get("metadata") or {}, path, "metadata")
+        return Sight(name=str(metadata.get("name") or ""), folders=tuple(_host_paths(pod, path).values()))
     except hostfile.OverLimit:
         raise
     except RequorumError:
@@ -100,23 +107,26 @@ def sight(raw: bytes, path: str) -> Sight | None:
 
 
 def read_pod(raw: bytes, path: str) -> Pod | None:
-    """The pod of a manifest; None where it is no pod's. Raises RequorumError for what is no manifest."""
+    """Parse a pod manifest. Return None for other kinds of object, and raise RequorumError if the file is invalid."""
     data = _load(raw, path)
     if kubeobject.type_field(data, "kind") != "Pod":
         return None
-    about = _mapping(data.get("metadata") or {}, path, "metadata")
+    metadata = _mapping(data.get("metadata") or {}, path, "metadata")
     containers = _rows(_mapping(data.get("spec"), path, "spec"), "containers", path)
     return Pod(
-        name=str(about.get("name") or ""),
-        namespace=str(about.get("namespace") or "default"),
+        name=str(metadata.get("name") or ""),
+        namespace=str(metadata.get("namespace") or "default"),
         commands=tuple(tuple(_argv(container, path)) for container in containers),
         images=tuple(str(container["image"]) for container in containers if container.get("image")),
     )
 
 
 def read(raw: bytes, path: str, node: Node | None = None) -> EtcdPod | None:
-    """The etcd of a manifest, on a ``node`` as far as that is known; None where another pod is meant. Raises RequorumError
-    for what is no manifest, names a path that is on no volume of the host, or is not understood."""
+    """Parse etcd's pod manifest. Return None if the manifest does not run etcd.
+
+    ``node`` supplies values for the downward API. Raise RequorumError if the manifest is invalid or unsupported, or if
+    one of etcd's paths is not on a hostPath volume.
+    """
     data = _load(raw, path)
     if kubeobject.type_field(data, "kind") != "Pod":
         return None
@@ -126,67 +136,67 @@ def read(raw: bytes, path: str, node: Node | None = None) -> EtcdPod | None:
         return None
     parsed = document.load(raw, path, detect_json=True)
     kubeobject.check(parsed, "v1", "Pod", _POD)
-    about = data.get("metadata") or {}
-    variables = podvariables.of_container(container, about, node or Node(), path)
+    metadata = data.get("metadata") or {}
+    variables = podvariables.of_container(container, metadata, node or Node(), path)
     words = [variables.filled(word, f"the command of {path}") for word in _argv(container, path)]
-    own = command.understood(words, path)
-    environment = {**variables.known(), **own.environment}
-    places = _Places(parsed, pod["containers"].index(container), own)
-    if stray := settings.stray_word(own.argv):
+    etcd_command = command.understood(words, path)
+    environment = {**variables.known(), **etcd_command.environment}
+    locations = _Places(parsed, pod["containers"].index(container), etcd_command)
+    if stray := settings.stray_word(etcd_command.argv):
         raise RequorumError(
-            f"{path}: etcd does not start with {stray!r}, which is no flag and no flag's value",
-            hint="a flag without a value is followed by another flag, or by nothing (--flag=true)",
+            f"{path}: etcd rejects the argument {stray!r}, which is neither a flag nor a flag's value",
+            hint="boolean flags do not take a separate value; write `--flag` or `--flag=true`",
         )
-    flags = settings.flags_of(own.argv)
-    made = [
+    flags = settings.flags_of(etcd_command.argv)
+    entries = [
         *(
-            hazards.by_variable(name, value, places.of_variable(name))
+            hazards.by_variable(name, value, locations.of_variable(name))
             for name, value in environment.items()
             if settings.flag_of(name)
         ),
-        *(hazards.by_flag(flag, places.of_flag(flag)) for flag in flags),
+        *(hazards.by_flag(flag, locations.of_flag(flag)) for flag in flags),
     ]
-    values = {**settings.from_variables(environment), **settings.from_flags(own.argv)}
+    values = {**settings.from_variables(environment), **settings.from_flags(etcd_command.argv)}
     if not values.get("config-file"):
         values = settings.in_folder(values, str(container.get("workingDir") or ""), path)
-    on_host = _volumes(pod, container, path)
+    mounts = _volumes(pod, container, path)
     return EtcdPod(
-        name=str(about.get("name") or ""),
-        namespace=str(about.get("namespace") or "default"),
+        name=str(metadata.get("name") or ""),
+        namespace=str(metadata.get("namespace") or "default"),
         container=str(container.get("name") or ""),
         image=str(container.get("image") or ""),
         settings={
-            name: _host_path(value, on_host, path) if name in PATHS and value else value
+            name: _host_path(value, mounts, path) if name in PATHS and value else value
             for name, value in values.items()
         },
         user=_user(pod, container, path),
-        made=tuple(made),
+        made=tuple(entries),
     )
 
 
 class _Places:
-    """Finds the file and line of the etcd container's flags and variables."""
+    """A lookup of the file and line of the etcd container's flags and variables."""
 
     def __init__(self, parsed: document.Document, index: int, own: Command) -> None:
         container = parsed.root.value["spec"].items_of("containers")[index]
         self._words = [*container.items_of("command"), *container.items_of("args")]
-        self._variables = {row.plain().get("name"): row.line for row in container.items_of("env")}
+        self._variables = {item.plain().get("name"): item.line for item in container.items_of("env")}
         self._parsed, self._own = parsed, own
 
     def of_flag(self, flag: settings.Flag) -> str:
-        """Return the place of a flag."""
+        """Return the file and line of a flag."""
         if self._own.shell:
             return self._search(rf"--?{re.escape(flag.name)}(?![\w-])")
         return f"{self._parsed.path}:{self._words[len(self._own.before) + flag.at].line}"
 
     def of_variable(self, name: str) -> str:
-        """Return the place of the assignment that takes effect."""
+        """Return the file and line of the variable's effective assignment."""
         if name in self._own.environment:
             return self._search(f"{name}=")
         return f"{self._parsed.path}:{self._variables[name]}"
 
     def _search(self, pattern: str) -> str:
-        """Return the place of the last match. A shell script is one word that may span lines."""
+        """Return the file and line of the last match in the command, which may contain a multi-line shell script."""
         for word in reversed(self._words):
             source = self._parsed.text[word.start : word.end]
             if matches := list(re.finditer(rf"(?<![\w-]){pattern}", source)):
@@ -196,7 +206,7 @@ class _Places:
 
 
 def _user(pod: Mapping[str, Any], container: Mapping[str, Any], path: str) -> int:
-    """runAsUser, the container's before the pod's."""
+    """Return the container's ``runAsUser``, falling back to the pod's and then to 0."""
     for level in (container, pod):
         user = _mapping(level.get("securityContext") or {}, path, "securityContext").get("runAsUser")
         if isinstance(user, int) and user >= 0:
@@ -205,10 +215,12 @@ def _user(pod: Mapping[str, Any], container: Mapping[str, Any], path: str) -> in
 
 
 def edited(raw: bytes, changes: Mapping[str, str], path: str, node: Node | None = None) -> bytes:
-    """A manifest in which etcd has other values for some flags; a flag that it lacks is added behind the others. What lies
-    behind its first document stays as it is."""
+    """Return the manifest with etcd's settings changed, appending flags that are missing.
+
+    Only the first YAML document is edited.
+    """
     if read(raw, path, node) is None:
-        raise RequorumError(f"{path}: it runs no etcd")
+        raise RequorumError(f"{path}: the manifest does not run etcd")
     parsed = document.load(raw, path, detect_json=True)
     data = parsed.root.plain()
     _change(data, {name: value.replace("$", "$$") for name, value in changes.items()}, path)
@@ -216,39 +228,41 @@ def edited(raw: bytes, changes: Mapping[str, str], path: str, node: Node | None 
 
 
 def _change(data: Any, changes: Mapping[str, str], path: str) -> None:
-    container = _etcd_of(_mapping(data, path, "it").get("spec") or {}, path)
-    own = command.understood(_argv(container, path), path)
+    container = _etcd_of(_mapping(data, path, "the document").get("spec") or {}, path)
+    etcd_command = command.understood(_argv(container, path), path)
     variables = {settings.variable_of(name): name for name in changes}
-    flags = settings.from_flags(own.argv)
+    flags = settings.from_flags(etcd_command.argv)
     by_variable = set()
     for variable in container.get("env") or []:
         name = variables.get(str(variable.get("name")))
-        if name and name not in flags and settings.variable_of(name) not in own.environment:
+        if name and name not in flags and settings.variable_of(name) not in etcd_command.environment:
             variable["value"] = changes[name]
             variable.pop("valueFrom", None)
             by_variable.add(name)
-    left = {name: value for name, value in changes.items() if name not in by_variable}
-    if own.wrapped and left:
-        _change_wrapped(container, own, flags, left)
+    remaining = {name: value for name, value in changes.items() if name not in by_variable}
+    if etcd_command.wrapped and remaining:
+        _change_wrapped(container, etcd_command, flags, remaining)
         return
-    for name, value in left.items():
+    for name, value in remaining.items():
         _set_flag(container, name, value)
 
 
-def _change_wrapped(container: Any, own: Command, flags: Mapping[str, str], changes: Mapping[str, str]) -> None:
-    """Give etcd behind a shell or ``env`` other flags: the words are written anew, where they stood."""
-    fixed = {
+def _change_wrapped(
+    container: Any, etcd_command: Command, flags: Mapping[str, str], changes: Mapping[str, str]
+) -> None:
+    """Rewrite the container's command line to change the settings of an etcd started through a shell or ``env``."""
+    inline = {
         settings.variable_of(name): value
         for name, value in changes.items()
-        if name not in flags and settings.variable_of(name) in own.environment
+        if name not in flags and settings.variable_of(name) in etcd_command.environment
     }
-    argv = settings.with_flags(own.argv, {name: value for name, value in changes.items() if name in flags})
+    argv = settings.with_flags(etcd_command.argv, {name: value for name, value in changes.items() if name in flags})
     argv += [
         f"--{name}={value}"
         for name, value in changes.items()
-        if name not in flags and settings.variable_of(name) not in fixed
+        if name not in flags and settings.variable_of(name) not in inline
     ]
-    words = own.with_argv(argv, fixed)
+    words = etcd_command.with_argv(argv, inline)
     position = len(container.get("command") or [])
     if position and container.get("args") and len(words) > position:
         container["command"], container["args"] = words[:position], words[position:]
@@ -261,26 +275,26 @@ def _change_wrapped(container: Any, own: Command, flags: Mapping[str, str], chan
 
 
 def _load(raw: bytes, path: str) -> dict[str, Any]:
-    return _mapping(document.load(raw, path, detect_json=True).root.plain(), path, "it")
+    return _mapping(document.load(raw, path, detect_json=True).root.plain(), path, "the document")
 
 
-def _mapping(data: Any, path: str, what: str) -> dict[str, Any]:
+def _mapping(data: Any, path: str, label: str) -> dict[str, Any]:
     if not isinstance(data, dict):
-        raise RequorumError(f"{path}: {what} must be a mapping", hint="is this a pod's manifest?")
+        raise RequorumError(f"{path}: {label} must be a mapping", hint="check that this file is a pod manifest")
     return data
 
 
 def _rows(data: Mapping[str, Any], key: str, path: str) -> list[Any]:
-    """A list of mappings."""
-    rows = data.get(key) or []
-    if not isinstance(rows, list):
+    """Return the list of mappings under ``key``. Raise RequorumError if the value has another type."""
+    items = data.get(key) or []
+    if not isinstance(items, list):
         raise RequorumError(f"{path}: {key} must be a list")
-    return [_mapping(row, path, f"each of {key}") for row in rows]
+    return [_mapping(item, path, f"each item of {key}") for item in items]
 
 
 def _etcd_of(pod: Mapping[str, Any], path: str) -> Any:
-    """The container that runs etcd: by the program that it starts, a shell's script included."""
-    return next((row for row in _rows(pod, "containers", path) if command.means_etcd(_argv(row, path))), None)
+    """Return the container whose command or shell script starts etcd, or None."""
+    return next((item for item in _rows(pod, "containers", path) if command.means_etcd(_argv(item, path))), None)
 
 
 def _argv(container: Mapping[str, Any], path: str) -> list[str]:
@@ -294,45 +308,49 @@ def _argv(container: Mapping[str, Any], path: str) -> list[str]:
 
 
 def _host_paths(pod: Mapping[str, Any], path: str) -> dict[str, str]:
-    """The folders of the host that a pod has, by the names of its volumes."""
+    """Return the paths of the pod's hostPath volumes, keyed by volume name."""
     return {
-        str(row.get("name")): str(_mapping(row["hostPath"], path, "a hostPath").get("path") or "")
-        for row in _rows(pod, "volumes", path)
-        if row.get("hostPath")
+        str(item.get("name")): str(_mapping(item["hostPath"], path, "a hostPath").get("path") or "")
+        for item in _rows(pod, "volumes", path)
+        if item.get("hostPath")
     }
 
 
 def _volumes(pod: Mapping[str, Any], container: Mapping[str, Any], path: str) -> dict[str, str]:
-    """Where each mount of the container lies on the host, by its path in the container."""
-    hosts = _host_paths(pod, path)
+    """Return the host path of each of the container's hostPath mounts, keyed by container path."""
+    host_paths = _host_paths(pod, path)
     volumes = {}
-    for row in _rows(container, "volumeMounts", path):
-        name = str(row.get("name"))
-        if name not in hosts:
+    for item in _rows(container, "volumeMounts", path):
+        name = str(item.get("name"))
+        if name not in host_paths:
             continue
-        if row.get("subPathExpr"):
+        if item.get("subPathExpr"):
             raise RequorumError(
-                f"{path}: the subPathExpr of {name} is not understood", hint="name its folder in hostPath"
+                f"{path}: volume mount {name} uses subPathExpr, which is not supported",
+                hint="put the full directory path in the volume's hostPath instead",
             )
-        inside = os.path.normpath(str(row.get("mountPath") or ""))
-        volumes[inside] = os.path.join(hosts[name], str(row.get("subPath") or "")).rstrip("/")
+        container_path = os.path.normpath(str(item.get("mountPath") or ""))
+        volumes[container_path] = os.path.join(host_paths[name], str(item.get("subPath") or "")).rstrip("/")
     return volumes
 
 
-def _host_path(inside: str, on_host: Mapping[str, str], path: str) -> str:
-    """A path in the container as the host knows it, by the innermost mount that holds it."""
-    wanted = os.path.normpath(inside)
-    holding = [one for one in on_host if wanted == one or wanted.startswith(one.rstrip("/") + "/")]
-    if not holding:
+def _host_path(container_path: str, mounts: Mapping[str, str], path: str) -> str:
+    """Translate a container path to a host path, using the innermost mount that contains it."""
+    normalized = os.path.normpath(container_path)
+    matching = [target for target in mounts if normalized == target or normalized.startswith(target.rstrip("/") + "/")]
+    if not matching:
         raise RequorumError(
-            f"{path}: {inside} is on no volume of the host", hint="what etcd writes there is lost with its container"
+            f"{path}: {container_path} is not on a hostPath volume",
+            hint="data that etcd writes to this path is lost when the container is removed",
         )
-    mount = max(holding, key=len)
-    return os.path.normpath(on_host[mount] + "/" + wanted[len(mount.rstrip("/")) :].lstrip("/"))
+    mount = max(matching, key=len)
+    return os.path.normpath(mounts[mount] + "/" + normalized[len(mount.rstrip("/")) :].lstrip("/"))
 
 
 def _set_flag(container: Any, name: str, value: str) -> None:
-    """Give a flag another value, where it stands last: ``--name=value`` in one word, or in two."""
+    """Set every occurrence of a flag, written as ``--name=value`` or ``--name value``. Append the flag if it is
+    missing.
+    """
     words = [(key, position) for key in ("command", "args") for position in range(len(container.get(key) or []))]
     argv = [str(container[key][position]) for key, position in words]
     flags = [flag for flag in settings.flags_of(argv) if flag.name == name]

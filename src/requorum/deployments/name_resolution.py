@@ -1,4 +1,4 @@
-"""Whether the names in a member's configuration lead anywhere, as its own host sees it."""
+"""Check how the host names and addresses in a member's configuration resolve on the member's host."""
 
 from collections.abc import Sequence
 from ipaddress import ip_address
@@ -10,41 +10,44 @@ from requorum.hosts.system import net
 
 
 def unresolved(host: Connection, config: MemberConfig) -> tuple[str, ...]:
-    """The names in a member's own URLs, and in those of its fellows, for which its host finds no address."""
-    fellows = [peer.partition("=")[2] for peer in config.initial_cluster.split(",")]
-    names = net.names_of([*config.peer_urls, config.endpoint, *fellows])
+    """Return the host names in the URLs of the member and its peers that do not resolve on the member's host."""
+    peer_urls = [peer.partition("=")[2] for peer in config.initial_cluster.split(",")]
+    names = net.names_of([*config.peer_urls, config.endpoint, *peer_urls])
     return host.call(net.unresolved, list(names)) if names else ()
 
 
 def still_at(host: Connection, config: MemberConfig, known: Sequence[str]) -> tuple[str, ...]:
-    """Of the peer URLs that a cluster knows a member at, and its configuration does not have, those that lead to it all the
-    same: an address where it has a name, on the same port."""
+    """Return the peer URLs in ``registered`` that are not in the member's configuration but still reach it.
+
+    For example, the cluster may have recorded an IP address while the configuration uses a host name with the same
+    port.
+    """
     ports = {_place(url)[1] for url in config.peer_urls}
-    others = [url for url in known if url not in config.peer_urls and _place(url)[1] in ports and _place(url)[0]]
-    here = host.call(net.local, [_place(url)[0] for url in others]) if others else ()
-    return tuple(url for url in others if _place(url)[0] in here and _listens_at(config, _place(url)[0]))
+    candidates = [url for url in known if url not in config.peer_urls and _place(url)[1] in ports and _place(url)[0]]
+    local_names = host.call(net.local, [_place(url)[0] for url in candidates]) if candidates else ()
+    return tuple(url for url in candidates if _place(url)[0] in local_names and _listens_at(config, _place(url)[0]))
 
 
 def not_its_own(host: Connection, config: MemberConfig) -> list[str]:
-    """The addresses that a member binds for its peers, and that its host does not have."""
+    """Return the addresses in the member's ``listen-peer-urls`` that do not belong to its host."""
     bound = sorted(
         {name for url in config.listen_peer_urls if url.startswith("http") and (name := _place(url)[0]).strip("0.:")}
     )
-    here = host.call(net.local, bound) if bound else ()
-    return [name for name in bound if name not in here]
+    local_names = host.call(net.local, bound) if bound else ()
+    return [name for name in bound if name not in local_names]
 
 
 def _listens_at(config: MemberConfig, name: str) -> bool:
-    """False where a host has kept an address, and etcd is bound to others alone; of a name that cannot be told here."""
+    """Return whether etcd may accept peer connections at ``name``. Assume so if a DNS lookup would be needed."""
     try:
         bound = [ip_address(_place(url)[0]) for url in config.listen_peer_urls]
-        return not bound or any(one.is_unspecified or one == ip_address(name) for one in bound)
+        return not bound or any(address.is_unspecified or address == ip_address(name) for address in bound)
     except ValueError:
         return True
 
 
 def _place(url: str) -> tuple[str, int]:
-    """The host and the port of a URL; nothing where it is none."""
+    """Return the host and port of a URL, or ``("", 0)`` if it is invalid."""
     try:
         parts = urlsplit(url.strip())
         return parts.hostname or "", parts.port or 0
@@ -53,8 +56,10 @@ def _place(url: str) -> tuple[str, int]:
 
 
 def fault(host: Connection, config: MemberConfig) -> str:
-    """Why a member could not be found at its own URLs; empty where nothing speaks against it. A name of a fellow is looked
-    up by that one's host."""
+    """Return a message if a host name in the member's own URLs does not resolve, or an empty string.
+
+    Each peer's name is checked on that peer's host.
+    """
     names = net.names_of([*config.peer_urls, config.endpoint])
-    lost = host.call(net.unresolved, list(names)) if names else ()
-    return f"{', '.join(lost)} does not resolve on {host.name}" if lost else ""
+    failed = host.call(net.unresolved, list(names)) if names else ()
+    return f"{host.name} cannot resolve {', '.join(failed)}" if failed else ""

@@ -1,11 +1,11 @@
-"""Manifests of static pods that must not run now: out of kubelet's folder, beside it.
+"""Fence static pods by moving ("parking") their manifests into a sibling of kubelet's manifest directory.
 
-kubelet runs whatever lies in its folder under a name without a leading dot, copies too. A manifest that a run fences is
-renamed to ``manifests.requorum/NAME.fenced-RUN``; the original of one that a run has changed is kept as
-``manifests.requorum/NAME.requorum-RUN``. Both are on the same file system, and outlast a reboot.
+kubelet runs every file in its manifest directory whose name does not start with a dot, including backup copies. A
+fenced manifest is renamed to ``manifests.requorum/NAME.fenced-RUN``. The original of a changed manifest is kept as
+``manifests.requorum/NAME.requorum-RUN``. Both stay on the same file system and survive a reboot.
 
-etcd's own manifest is fenced by one run at a time. The control plane's are fenced by every run that needs them stopped, whatever
-its cluster: each has a name of its own for the file, and kubelet gets it back when the last of them gives up its own.
+Only one run at a time can fence etcd's manifest. Control plane manifests can be fenced by several runs, even on
+different clusters. Each run holds its own hard link, and the manifest is restored when the last link is released.
 """
 
 import contextlib
@@ -18,38 +18,38 @@ from requorum.hosts.system import files
 
 _FENCED = ".fenced-"
 _NOBODY = "nobody"
-"""Under this run's name lies a manifest between the last who held it and kubelet's folder."""
+"""The placeholder run name for a manifest that was released but is not yet back in the manifest directory."""
 
 
 def folder_of(manifests: Path) -> Path:
-    """Where manifests of a folder are parked."""
+    """Return the directory that holds the fenced and set-aside files of a manifest directory."""
     return manifests.with_name(f"{manifests.name}.requorum")
 
 
 def fenced_path(manifest: Path, run: str) -> Path:
-    """Where a run keeps a manifest while it must not run."""
+    """Return the path of a manifest while ``run`` has it fenced."""
     return folder_of(manifest.parent) / f"{manifest.name}{_FENCED}{run}"
 
 
 def kept_path(manifest: Path, run: str) -> Path:
-    """Where a run keeps the original of a manifest that it has changed."""
+    """Return the path at which ``run`` keeps the original of a manifest that it changed."""
     return files.aside(folder_of(manifest.parent) / manifest.name, run)
 
 
 def names(host: Connection, folder: Path) -> list[str]:
-    """The names of all manifests of a folder: those that kubelet reads, and those that are fenced."""
+    """Return the file names of all manifests that belong in a directory, including fenced ones."""
     listed = [name for name in host.call(files.names_in, folder) if not name.startswith(".")]
     parked = [name for name in host.call(files.names_in, folder_of(folder)) if not name.startswith(".")]
     return sorted({*listed, *(name.rpartition(_FENCED)[0] for name in parked if _FENCED in name)})
 
 
 def fenced_by(host: Connection, manifest: Path) -> str:
-    """The run that keeps a manifest out of kubelet's folder; empty when it lies there, or nowhere."""
+    """Return the run that has fenced a manifest, or an empty string if the manifest is in place or does not exist."""
     return "" if host.call(files.there, manifest) else _run_of(host, manifest)
 
 
 def fences(host: Connection, manifest: Path) -> tuple[str, ...]:
-    """Every run that keeps a manifest out of kubelet's folder."""
+    """Return all runs that have fenced a manifest."""
     return () if host.call(files.there, manifest) else tuple(run for run in _runs_of(host, manifest) if run != _NOBODY)
 
 
@@ -58,124 +58,137 @@ def _run_of(host: Connection, manifest: Path) -> str:
 
 
 def _runs_of(host: Connection, manifest: Path) -> list[str]:
-    begin = f"{manifest.name}{_FENCED}"
+    prefix = f"{manifest.name}{_FENCED}"
     listed = host.call(files.names_in, folder_of(manifest.parent))
-    return [name[len(begin) :] for name in listed if name.startswith(begin)]
+    return [name[len(prefix) :] for name in listed if name.startswith(prefix)]
 
 
 def read(host: Connection, manifest: Path) -> bytes:
-    """A manifest, wherever it lies now; raises OSError or OverLimit."""
+    """Read a manifest, whether or not it is fenced. Raise OSError or OverLimit on failure."""
     run = fenced_by(host, manifest)
     return hostfile.read(host, fenced_path(manifest, run) if run else manifest)
 
 
 def fence(host: Connection, manifest: Path, run: str) -> None:
-    """Take a manifest out of kubelet's folder. Done twice, it changes nothing; a fence of another run is taken over.
+    """Move a manifest out of the manifest directory, taking over any other run's fence. This is idempotent.
 
-    Raises RequorumError where somebody wrote it again after this run had fenced it.
+    Raise RequorumError if the manifest was recreated after this run fenced it.
     """
     target = fenced_path(manifest, run)
     if not host.call(files.there, manifest):
-        if not host.call(files.there, target) and (by := _run_of(host, manifest)):
-            host.call(files.rename_durably, fenced_path(manifest, by), target)
+        if not host.call(files.there, target) and (other_run := _run_of(host, manifest)):
+            host.call(files.rename_durably, fenced_path(manifest, other_run), target)
         return
     host.call(files.make_dir, target.parent)
     if host.call(files.there, kept_path(manifest, run)):
-        host.call(files.remove_made, target)  # of a run that was killed while it gave the changed one back
+        host.call(files.remove_made, target)  # left over if the run was killed while installing the edited manifest
     try:
         host.call(files.rename_durably, manifest, target)
     except FileExistsError as err:
         raise RequorumError(
-            f"somebody wrote {manifest} again after it was fenced",
-            hint=f"what it was is in {target}: remove the new one, and stop who writes it",
+            f"{manifest} was recreated while it was fenced",
+            hint=f"remove the new file and stop whatever created it; the original is at {target}",
         ) from err
 
 
 def fence_shared(host: Connection, manifest: Path, run: str) -> None:
-    """As :func:`fence`, but the fences of other runs stay."""
+    """Fence a manifest while leaving the fences of other runs in place."""
     target = fenced_path(manifest, run)
-    if not host.call(files.there, target) and not host.call(files.there, manifest) and (by := _run_of(host, manifest)):
-        host.call(files.link_durably, fenced_path(manifest, by), target)
+    if (
+        not host.call(files.there, target)
+        and not host.call(files.there, manifest)
+        and (other_run := _run_of(host, manifest))
+    ):
+        host.call(files.link_durably, fenced_path(manifest, other_run), target)
     if host.call(files.there, target) and host.call(files.there, manifest):
-        own, other = (host.call(files.read_file, path) for path in (target, manifest))
-        if own == other:  # the last one gave it back just when this run came
+        parked, current = (host.call(files.read_file, path) for path in (target, manifest))
+        if parked == current:  # another run restored the manifest just as this run fenced it
             host.call(files.remove_made, target)
     fence(host, manifest, run)
 
 
 def release(host: Connection, manifest: Path, run: str) -> None:
-    """Let kubelet have a manifest as it was, fenced by this run or changed by it; starts nothing that kubelet does not. Where
-    another run keeps it fenced, too, that one gives it back.
+    """Restore the original of a manifest that ``run`` fenced or changed. This does not start kubelet.
 
-    Raises RequorumError where somebody wrote it while it was fenced.
+    If another run has also fenced the manifest, it stays fenced until that run releases it. Raise RequorumError if the
+    manifest was recreated while it was fenced.
     """
-    kept, fenced = kept_path(manifest, run), fenced_path(manifest, run)
+    original, fenced = kept_path(manifest, run), fenced_path(manifest, run)
     exists = host.call(files.there, manifest)
-    if host.call(files.there, kept):
+    if host.call(files.there, original):
         if exists:
             host.call(files.remove_made, fenced)
-            host.call(files.replace_durably, kept, manifest)
+            host.call(files.replace_durably, original, manifest)
         else:
-            host.call(files.replace_durably, kept, fenced)
+            host.call(files.replace_durably, original, fenced)
             host.call(files.rename_durably, fenced, manifest)
-        host.call(files.remove_made, kept)  # a second name of the same file stays behind a rename
+        host.call(files.remove_made, original)  # rename() is a no-op between hard links to the same file
     elif host.call(files.there, fenced):
         if exists:
-            raise RequorumError(f"somebody wrote {manifest} while it was fenced", hint=f"what it was is in {fenced}")
+            raise RequorumError(
+                f"{manifest} was recreated while it was fenced", hint=f"the original manifest is at {fenced}"
+            )
         host.call(files.replace_durably, fenced, fenced_path(manifest, _NOBODY))
-        host.call(files.remove_made, fenced)  # a second name of the same file stays behind a rename
+        host.call(files.remove_made, fenced)  # rename() is a no-op between hard links to the same file
     _give_back(host, manifest)
     host.call(files.remove_if_empty, fenced.parent)
 
 
 def _give_back(host: Connection, manifest: Path) -> None:
-    """Let kubelet have what nobody holds any more. Of runs that let go at the same time the last one sees no other: each has
-    given up its own name first."""
-    last = fenced_path(manifest, _NOBODY)
-    if not host.call(files.there, last) or fences(host, manifest):
+    """Move a released manifest back into the manifest directory if no run fences it anymore.
+
+    This is safe for concurrent runs. Each removes its own link first, so the last one always sees that no fences
+    remain.
+    """
+    released = fenced_path(manifest, _NOBODY)
+    if not host.call(files.there, released) or fences(host, manifest):
         return
     if host.call(files.there, manifest):
-        host.call(files.remove_made, last)
+        host.call(files.remove_made, released)
         return
-    with contextlib.suppress(FileNotFoundError, FileExistsError):  # another one did it
-        host.call(files.rename_durably, last, manifest)
+    with contextlib.suppress(FileNotFoundError, FileExistsError):  # another run moved it first
+        host.call(files.rename_durably, released, manifest)
 
 
 def hold(host: Connection, manifest: Path, run: str, holder: str) -> None:
-    """As :func:`release`, but under another's fence: the original never passes through kubelet's folder."""
+    """Transfer the original manifest from ``run`` to the fence of ``holder``, without exposing it to kubelet."""
     if host.call(files.there, manifest):
         fence(host, manifest, run)
-    kept, fenced, held = kept_path(manifest, run), fenced_path(manifest, run), fenced_path(manifest, holder)
-    source = next((path for path in (kept, fenced) if host.call(files.there, path)), None)
+    original, fenced, target = kept_path(manifest, run), fenced_path(manifest, run), fenced_path(manifest, holder)
+    source = next((path for path in (original, fenced) if host.call(files.there, path)), None)
     if source is None:
         return
-    if not host.call(files.there, held):
-        host.call(files.link_durably, source, held)
+    if not host.call(files.there, target):
+        host.call(files.link_durably, source, target)
     host.call(files.remove_made, fenced)
-    host.call(files.remove_made, kept)
+    host.call(files.remove_made, original)
 
 
 def keep(host: Connection, manifest: Path, run: str) -> None:
-    """Keep a fenced manifest as the original of one that a run has taken away."""
+    """Set a fenced manifest aside, so that it returns to the manifest directory only on a rollback."""
     fenced = fenced_path(manifest, run)
     if host.call(files.there, fenced):
         host.call(files.rename_durably, fenced, kept_path(manifest, run))
 
 
 def replace(host: Connection, manifest: Path, run: str, raw: bytes) -> None:
-    """Let kubelet have a fenced manifest with other bytes; its original is kept. Raises RequorumError where somebody wrote
-    one meanwhile."""
-    kept, fenced = kept_path(manifest, run), fenced_path(manifest, run)
-    if not host.call(files.there, kept):
+    """Install ``raw`` in place of a fenced manifest, keeping the original.
+
+    Raise RequorumError if the manifest was recreated while it was fenced.
+    """
+    original, fenced = kept_path(manifest, run), fenced_path(manifest, run)
+    if not host.call(files.there, original):
         if host.call(files.there, manifest):
-            raise RequorumError(f"somebody wrote {manifest} while it was fenced", hint=f"what it was is in {fenced}")
-        host.call(files.link_durably, fenced, kept)
-    host.call(files.write_like, manifest, raw, kept)
+            raise RequorumError(
+                f"{manifest} was recreated while it was fenced", hint=f"the original manifest is at {fenced}"
+            )
+        host.call(files.link_durably, fenced, original)
+    host.call(files.write_like, manifest, raw, original)
     host.call(files.remove_made, fenced)
 
 
 def forget(host: Connection, manifest: Path, run: str) -> None:
-    """Remove what a run kept of a manifest that it has changed."""
-    kept = kept_path(manifest, run)
-    host.call(files.remove_made, kept)
-    host.call(files.remove_if_empty, kept.parent)
+    """Delete the original manifest that ``run`` set aside."""
+    original = kept_path(manifest, run)
+    host.call(files.remove_made, original)
+    host.call(files.remove_if_empty, original.parent)

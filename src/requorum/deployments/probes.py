@@ -19,7 +19,7 @@ from requorum.hosts.system import commands, systemd
 
 TIMER = "requorum-kubelet-back"
 BACK_MINUTES = 35
-"""Longer than one defragmentation may take."""
+"""The delay before the safety timer restarts kubelet. It is longer than the timeout of one defragmentation."""
 _PROBE = re.compile(rb"^[^#\n]*\blivenessProbe\b", re.MULTILINE)
 _DEADLY = re.compile(rb"""^[^#\n]*\bpath["']?: *["']?/health(?!\S*exclude=NOSPACE)""", re.MULTILINE)
 
@@ -42,7 +42,10 @@ def _in_manifest(host: Connection, deployment: Deployment, pattern: re.Pattern[b
 
 
 def defragmenting(host: Connection, deployment: Deployment) -> contextlib.AbstractContextManager[None]:
-    """Pause kubelet if it probes this member. A kubelet that somebody else has stopped stays stopped."""
+    """Return a context manager that pauses kubelet if it probes this member.
+
+    A kubelet that was stopped for another reason stays stopped.
+    """
     if not kills_in_defragmentation(host, deployment):
         return contextlib.nullcontext()
     states = {unit.active for unit in host.call(systemd.show, [kubelet.UNIT, f"{TIMER}.timer"])}
@@ -50,29 +53,32 @@ def defragmenting(host: Connection, deployment: Deployment) -> contextlib.Abstra
 
 
 def set_timer(host: Connection) -> None:
-    """Have the host start kubelet in :data:`BACK_MINUTES`, counted from now."""
+    """Set a timer on the host that starts kubelet :data:`RESTART_MINUTES` from now."""
     cancel_timer(host)
     timer = ["systemd-run", "--collect", f"--unit={TIMER}", f"--on-active={BACK_MINUTES}m"]
     try:
         host.call(commands.run, [*timer, "systemctl", "start", kubelet.UNIT], seconds=machine.SECONDS)
     except commands.ProgramError as err:
-        raise RequorumError(f"{host.name}: no timer could be set that starts kubelet again: {err}") from err
+        raise RequorumError(f"{host.name}: cannot set a timer to restart kubelet: {err}") from err
 
 
 @contextlib.contextmanager
 def paused(host: Connection) -> Iterator[None]:
-    """Stop kubelet meanwhile; its containers run on. A timer on the host starts it again even if this process is killed."""
+    """Stop kubelet for the duration of the block, leaving its containers running.
+
+    A timer on the host restarts kubelet even if this process is killed.
+    """
     set_timer(host)
     try:
         host.call(systemd.stop, kubelet.UNIT)
         yield
     finally:
         (pending,) = host.call(systemd.show, [f"{TIMER}.timer"])  # if this fails, the timer starts kubelet
-        if pending.active == "active":  # else a shutdown has come in between
+        if pending.active == "active":  # otherwise a shutdown has canceled the timer
             host.call(systemd.start, [kubelet.UNIT], wait=False)
         cancel_timer(host)
 
 
 def cancel_timer(host: Connection) -> None:
-    """Keep :func:`paused` from starting kubelet again."""
+    """Cancel the restart timer, which also prevents :func:`pause_kubelet` from restarting kubelet."""
     machine.output(host, "systemctl", "stop", f"{TIMER}.timer")

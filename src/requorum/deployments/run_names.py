@@ -1,6 +1,6 @@
-"""What the name on a fence or a lock tells.
+"""Interpret the run name recorded in a fence or lock.
 
-A shutdown and a startup move no data, so any later run may take their locks and fences over.
+Shutdowns and startups move no data, so any later run may take over their locks and fences.
 """
 
 SHUTDOWN, STARTUP = "-off", "-on"
@@ -8,7 +8,7 @@ HELD = "-held"
 
 
 def is_power_run(run: str) -> bool:
-    """Whether this is the name of a shutdown or a startup."""
+    """Return whether ``run`` is the name of a shutdown or a startup."""
     return run.endswith((SHUTDOWN, STARTUP))
 
 

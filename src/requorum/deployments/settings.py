@@ -1,4 +1,4 @@
-"""etcd's settings as flags, variables and config files say them, under the names of the flags."""
+"""Read etcd's settings from flags, environment variables and config files. All settings are keyed by flag name."""
 
 import os
 import re
@@ -18,12 +18,15 @@ CERTIFICATES = ("trusted-ca-file", "cert-file", "peer-trusted-ca-file", "peer-ce
 
 
 def variable_of(flag: str) -> str:
-    """``ETCD_DATA_DIR`` of ``data-dir``."""
+    """Return the environment variable for a flag, such as ``ETCD_DATA_DIR`` for ``data-dir``."""
     return "ETCD_" + flag.upper().replace("-", "_")
 
 
 def flag_of(variable: str) -> str:
-    """Return ``data-dir`` for ``ETCD_DATA_DIR``; empty for a name that etcd never looks up, such as ``ETCD_data_dir``."""
+    """Return the flag for an environment variable, such as ``data-dir`` for ``ETCD_DATA_DIR``.
+
+    Return an empty string for a name that etcd never reads, such as ``ETCD_data_dir``.
+    """
     match = re.fullmatch(r"ETCD_([A-Z0-9_]+)", variable)
     return match[1].lower().replace("_", "-") if match else ""
 
@@ -34,13 +37,18 @@ def from_variables(environment: Mapping[str, str]) -> dict[str, str]:
 
 
 def from_flags(argv: Sequence[str]) -> dict[str, str]:
-    """Settings out of a command line; of a flag that stands there twice, the last."""
+    """Return the settings on a command line. If a flag is repeated, the last value wins."""
     return {flag.name: flag.value for flag in flags_of(argv)}
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Flag:
-    """A flag: the word in which it stands, and how many words it takes. ``incomplete``: its value is missing."""
+    """A parsed command-line flag.
+
+    - ``position``: its index in argv
+    - ``count``: the number of arguments that it occupies
+    - ``incomplete``: whether its required value is missing
+    """
 
     name: str
     value: str
@@ -50,9 +58,11 @@ class Flag:
 
 
 def flags_of(argv: Sequence[str]) -> list[Flag]:
-    """The flags of a command line in their order, as Go's flag package reads them: ``--name=value``, ``--name value``, one
-    dash or two, and a boolean one alone, which never takes the next word. A flag that is not etcd's takes the next word
-    unless that is a flag itself."""
+    """Parse a command line as Go's flag package does, and return the flags in order.
+
+    Both ``--name=value`` and ``--name value`` are accepted, with one or two dashes. A boolean flag never consumes the
+    next argument. An unknown flag consumes it unless it is also a flag.
+    """
     flags: list[Flag] = []
     position = 1
     while position < len(argv):
@@ -63,8 +73,8 @@ def flags_of(argv: Sequence[str]) -> list[Flag]:
             position += 1
             continue
         name, equals, value = word.lstrip("-").partition("=")
-        takes = not equals and name not in WITHOUT_VALUE and position + 1 < len(argv)
-        if takes and (name in KNOWN or not argv[position + 1].startswith("-")):
+        takes_value = not equals and name not in WITHOUT_VALUE and position + 1 < len(argv)
+        if takes_value and (name in KNOWN or not argv[position + 1].startswith("-")):
             flags.append(Flag(name=name, value=argv[position + 1], at=position, count=2))
             position += 2
             continue
@@ -75,51 +85,54 @@ def flags_of(argv: Sequence[str]) -> list[Flag]:
 
 
 def stray_word(argv: Sequence[str]) -> str:
-    """The first word of etcd's command line that is no flag and no flag's value: etcd does not start with it."""
-    taken = {number for flag in flags_of(argv) for number in range(flag.at, flag.at + flag.count)}
-    left = [word for number, word in enumerate(argv) if number and number not in taken]
-    return "" if not left or left == ["--"] else left[0] or '""'
+    """Return the first positional argument, which etcd would reject, or an empty string if there is none."""
+    consumed = {number for flag in flags_of(argv) for number in range(flag.at, flag.at + flag.count)}
+    positional = [word for number, word in enumerate(argv) if number and number not in consumed]
+    return "" if not positional or positional == ["--"] else positional[0] or '""'
 
 
 def with_flags(argv: Sequence[str], changes: Mapping[str, str]) -> list[str]:
-    """A command line with the values of some of its flags changed."""
-    out = list(argv)
+    """Return a copy of ``argv`` with new values for the flags in ``changes``. Missing flags are not added."""
+    result = list(argv)
     for flag in reversed(flags_of(argv)):
         if flag.name in changes:
-            out[flag.at : flag.at + flag.count] = [f"--{flag.name}={changes[flag.name]}"]
-    return out
+            result[flag.at : flag.at + flag.count] = [f"--{flag.name}={changes[flag.name]}"]
+    return result
 
 
 _FOLDERS = ("data-dir", "wal-dir")
 PATHS = (
     *_FOLDERS,
-    *(f"{whose}{name}" for whose in ("", "peer-") for name in ("trusted-ca-file", "cert-file", "key-file")),
+    *(f"{prefix}{name}" for prefix in ("", "peer-") for name in ("trusted-ca-file", "cert-file", "key-file")),
 )
-"""The settings that name a file or a folder."""
+"""The etcd settings whose values are paths."""
 
 
 def in_folder(values: Mapping[str, Any], folder: str, path: str) -> dict[str, Any]:
-    """Settings with whole paths for etcd's dirs, and with its own default (``NAME.etcd``) where none is named, in the folder
-    that etcd is started in; raises RequorumError where that is not known (``folder`` is empty, or ``~``)."""
-    made = dict(values)
-    if not made.get("data-dir"):
-        made["data-dir"] = f"{made.get('name', 'default')}.etcd"
+    """Return the settings with ``data-dir`` and ``wal-dir`` resolved against etcd's working directory.
+
+    ``data-dir`` defaults to ``NAME.etcd``, as in etcd. Raise RequorumError if a path is relative and ``working_dir`` is
+    unknown (empty or ``~``).
+    """
+    resolved = dict(values)
+    if not resolved.get("data-dir"):
+        resolved["data-dir"] = f"{resolved.get('name', 'default')}.etcd"
     for name in _FOLDERS:
-        value = made.get(name)
+        value = resolved.get(name)
         if isinstance(value, str) and value and not value.startswith("/"):
             if not folder.startswith("/"):
                 raise RequorumError(
-                    f"{path}: {name} is {value!r}, and where etcd is started is not known",
-                    hint=f"write the whole path: {name}: /path/to/{value}",
+                    f"{path}: {name} is the relative path {value!r}, and etcd's working directory is unknown",
+                    hint=f"set {name} to an absolute path, such as /path/to/{value}",
                 )
-            made[name] = os.path.normpath(os.path.join(folder, value))
-    return made
+            resolved[name] = os.path.normpath(os.path.join(folder, value))
+    return resolved
 
 
 def from_yaml(raw: bytes, path: str) -> dict[str, Any]:
-    """Return a config file's settings under the flags' names; raises RequorumError if the data dir cannot be told.
+    """Return a config file's settings by flag name. Raise RequorumError if ``data-dir`` or ``wal-dir`` is invalid.
 
-    Any other value that etcd rejects is reported as a hazard, so that the member's disk is still surveyed.
+    Other invalid values are reported later as hazards, so that the member's disk is still surveyed.
     """
     values = {}
     for entry in configfile.entries(raw, path):
@@ -135,22 +148,28 @@ def from_yaml(raw: bytes, path: str) -> dict[str, Any]:
 
 
 def member_config(data: Mapping[str, Any], path: str, client: Mapping[str, str] | None = None) -> MemberConfig:
-    """A member's configuration out of its settings; raises RequorumError when it lacks what is needed.
+    """Build a member's configuration from its settings. Raise RequorumError if a required one is missing or invalid.
 
-    ``path`` is where they come from. ``client`` holds the certificate files of etcdctl where those are named apart.
+    ``path`` identifies the settings' source in error messages. ``client`` holds etcdctl's TLS files, if they are
+    configured separately.
     """
     name, data_dir = data.get("name", "default"), data.get("data-dir")
     if not isinstance(data_dir, str) or not data_dir or "\0" in data_dir:
-        raise RequorumError(f"{path}: it names no data-dir", hint="add data-dir: /path/to/it")
+        raise RequorumError(
+            f"{path}: data-dir is not set to a valid path", hint="add `data-dir: /path/to/data` to the configuration"
+        )
     for url in [*_list(data.get("advertise-client-urls")), *_list(data.get("listen-client-urls"))]:
         _check_url(url, path)
     endpoint = _first(data.get("advertise-client-urls")) or _first(data.get("listen-client-urls"))
     wal_dir = data.get("wal-dir") or os.path.join(data_dir, "member", "wal")
-    own = {"ca": "trusted-ca-file", "cert": "cert-file", "key": "key-file"}
-    files = {key: str(data.get(flag, "")) for key, flag in own.items()} if not client else dict(client)
+    tls_flags = {"ca": "trusted-ca-file", "cert": "cert-file", "key": "key-file"}
+    files = {key: str(data.get(flag, "")) for key, flag in tls_flags.items()} if not client else dict(client)
     for value in (str(name), data_dir, str(wal_dir), endpoint, *files.values()):
         if not value.isprintable():
-            raise RequorumError(f"{path}: {value!r} holds characters that cannot be seen", hint="what put them there?")
+            raise RequorumError(
+                f"{path}: {value!r} contains non-printable characters",
+                hint="check the configuration for corruption or copy-and-paste errors",
+            )
     return MemberConfig(
         name=str(name),
         data_dir=data_dir,
@@ -172,8 +191,8 @@ def member_config(data: Mapping[str, Any], path: str, client: Mapping[str, str] 
 
 
 def _peer(data: Mapping[str, Any]) -> PeerTls | None:
-    named = [str(data.get(f"peer-{name}") or "") for name in ("trusted-ca-file", "cert-file", "key-file")]
-    return PeerTls(ca=named[0], cert=named[1], key=named[2]) if all(named) else None
+    paths = [str(data.get(f"peer-{name}") or "") for name in ("trusted-ca-file", "cert-file", "key-file")]
+    return PeerTls(ca=paths[0], cert=paths[1], key=paths[2]) if all(paths) else None
 
 
 def _true(value: Any) -> bool:
@@ -181,18 +200,18 @@ def _true(value: Any) -> bool:
 
 
 def _gated(value: Any) -> bool:
-    """Return whether etcd 3.6's feature gates switch the initial corruption check on."""
+    """Return whether the feature gates (etcd 3.6 and later) enable the initial corruption check."""
     gates = {name.strip(): state.strip() for name, _, state in (gate.partition("=") for gate in _list(value))}
     return _true(gates.get("InitialCorruptCheck", gates.get("AllAlpha")))
 
 
 def _check_url(url: str, path: str) -> None:
     try:
-        good = bool(urlsplit(url).port or urlsplit(url).hostname)
+        valid = bool(urlsplit(url).port or urlsplit(url).hostname)
     except ValueError:
-        good = False
-    if not good:
-        raise RequorumError(f"{path}: {url!r} is no URL that a client could use")
+        valid = False
+    if not valid:
+        raise RequorumError(f"{path}: {url!r} is not a valid client URL")
 
 
 def _quota(value: Any) -> int:

@@ -1,6 +1,7 @@
-"""How etcd is deployed: as an inventory names it, and as it is found on a host; and what every kind answers of itself.
+"""The types that describe a deployment, both as an inventory specifies it and as it is discovered on a host.
 
-Nobody outside this folder asks which kind a member is of. Some kinds are found only, under the name of another.
+Code outside this package uses these protocols and never checks the kind of deployment. Not every kind can be specified
+in an inventory: a container is discovered through its systemd unit.
 """
 
 from __future__ import annotations
@@ -14,7 +15,7 @@ from requorum.deployments.staticpod.values import NamedPod, StaticPodDeployment
 from requorum.deployments.systemd.values import NamedUnit, SystemdDeployment
 
 BY_HAND = "fence-"
-"""How the name of a fence begins that belongs to no run: ``requorum fence --lift`` takes it away."""
+"""The name prefix of a fence that does not belong to a run. ``requorum fence --lift`` lifts such a fence."""
 
 Named = Union[NamedProcess, NamedUnit, NamedPod]
 Deployment = Union[ProcessDeployment, SystemdDeployment, ContainerDeployment, StaticPodDeployment]
@@ -24,78 +25,80 @@ NAMED: Mapping[str, type[NamedProcess | NamedUnit | NamedPod]] = {
     "static-pod": NamedPod,
     "process": NamedProcess,
 }
-"""By the word that an inventory has for each."""
+"""The spec class for each value of the inventory's ``deployment`` key."""
 
 
 class DeploymentSpec(Protocol):
-    """What a deployment answers that an inventory names."""
+    """A deployment as specified in an inventory."""
 
     @property
     def supervised(self) -> bool:
-        """Something on its host starts it by itself."""
+        """Whether a supervisor on the host, such as systemd or kubelet, starts etcd automatically."""
 
     @property
     def unseen(self) -> Deployment | None:
-        """What is known of it before its host was asked; None where only the host can tell."""
+        """The deployment as known from the inventory alone, or None if the host must be queried."""
 
     def as_written(self) -> dict[str, str]:
-        """How requorum's own inventory writes it; empty for the usual unit."""
+        """Return the fields for a requorum inventory file. The default systemd unit needs none."""
 
 
 class DeploymentInfo(Protocol):
-    """What a deployment answers that was found on a host."""
+    """A deployment as discovered on a host."""
 
     @property
     def named(self) -> Named:
-        """As an inventory would name it."""
+        """The spec that identifies this deployment in an inventory."""
 
     @property
     def supervised(self) -> bool:
-        """Something on its host starts it by itself."""
+        """Whether a supervisor on the host, such as systemd or kubelet, starts etcd automatically."""
 
     @property
     def wanted(self) -> bool:
-        """It ran, or was to run at boot, before anybody fenced it."""
+        """Whether the service was running, or enabled at boot, before it was fenced."""
 
     @property
     def fenced_by(self) -> str:
-        """The run that had fenced it when it was found."""
+        """The run that had fenced the member at the time of discovery, or an empty string."""
 
     @property
     def user(self) -> str:
-        """Whom it runs as; empty where nothing on its host says so."""
+        """The user that etcd runs as, or an empty string if unknown."""
 
     @property
     def units(self) -> tuple[str, ...]:
-        """The units that it runs by."""
+        """The systemd units that run the member."""
 
     @property
     def files(self) -> tuple[str, ...]:
-        """Where it is written down."""
+        """The paths of the member's configuration files."""
 
     @property
     def written_to(self) -> tuple[str, ...]:
-        """Where its etcd writes its log, in the words of :func:`requorum.survey.readers.server_log.read`."""
+        """The location of the server log, in the format that :mod:`requorum.survey.readers.server_log` expects."""
 
     @property
     def programs_in(self) -> str:
-        """The folder of the etcd that it runs; empty where that is not the host's."""
+        """The host directory that contains the member's etcd binary, or an empty string if there is no known directory."""
 
     @property
     def image(self) -> str:
-        """The image that its etcd lies in; empty where it is the host's."""
+        """The container image that contains etcd, or an empty string if etcd runs directly on the host."""
 
     @property
     def sealed_by(self) -> str:
-        """The runtime out of whose images nothing can be taken."""
+        """The container runtime's socket if binaries cannot be extracted from its images, otherwise an empty string."""
 
     @property
     def version(self) -> str:
-        """etcd's version by name alone; empty where nothing tells."""
+        """The etcd version according to the image tag, or an empty string if unknown."""
 
     @property
     def takes_variables(self) -> bool:
-        """A setting can be given to one start by a variable."""
+        """Whether an environment variable can override a setting for a single start."""
 
     def upgrade(self, version: str, host: str, /) -> str:
-        """What to do so that it runs another version; empty where it is started with the programs of --etcd-dir."""
+        """Return instructions for switching to etcd ``version``, or an empty string if ``--etcd-dir`` selects the
+        binary.
+        """

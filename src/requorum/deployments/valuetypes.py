@@ -51,16 +51,16 @@ KEYS: dict[str, Kind] = {
     for prefix in ("", "experimental-")
     if prefix + name in flagnames.KNOWN
 }
-"""The top-level keys of the config file, without its sections."""
+"""The type of each top-level key in the config file, excluding the TLS sections."""
 _RANGES = {"integer": range(-(1 << 63), 1 << 63), "unsigned": range(1 << 64)}
 _URL = re.compile(r"https?://[^/\s]*:[0-9]*(?:[?#].*)?|unixs?:.*", re.IGNORECASE)
 _EXPECTED: dict[Kind, str] = {
     "string": "a string (put it in quotes)",
-    "urls": "URLs such as https://HOST:PORT, without a path and separated by commas",
-    "state": "new or existing",
+    "urls": "comma-separated URLs without a path, such as https://HOST:PORT",
+    "state": "'new' or 'existing'",
     "boolean": "true or false",
     "integer": "an integer",
-    "unsigned": "an integer of at least 0",
+    "unsigned": "a non-negative integer",
     "duration": "a number of nanoseconds",
     "list": "a list of strings",
     "mapping": "a mapping",
@@ -68,29 +68,29 @@ _EXPECTED: dict[Kind, str] = {
 
 
 def expected_in_file(kind: Kind, value: Any) -> str:
-    """Return what etcd expects instead of a config file's ``value``; empty if it accepts the value."""
+    """Describe the valid values if etcd rejects ``value`` in a config file. Otherwise return an empty string."""
     match kind:
         case "string":
-            fits = isinstance(value, str)
+            valid = isinstance(value, str)
         case "urls":
-            fits = isinstance(value, str) and (
+            valid = isinstance(value, str) and (
                 not value or all(_URL.fullmatch(url.strip()) for url in value.split(","))
             )
         case "state":
-            fits = value in ("", "new", "existing")
+            valid = value in ("", "new", "existing")
         case "boolean":
-            fits = isinstance(value, bool)
+            valid = isinstance(value, bool)
         case "list":
-            fits = isinstance(value, list) and all(isinstance(item, str | None) for item in value)
+            valid = isinstance(value, list) and all(isinstance(item, str | None) for item in value)
         case "mapping":
-            fits = isinstance(value, dict)
+            valid = isinstance(value, dict)
         case _:
-            fits = type(value) is int and value in _RANGES.get(kind, _RANGES["integer"])
-    return "" if fits else _EXPECTED[kind]
+            valid = type(value) is int and value in _RANGES.get(kind, _RANGES["integer"])
+    return "" if valid else _EXPECTED[kind]
 
 
 def expected_in_text(name: str, text: str) -> str:
-    """Return what etcd expects instead of the ``text`` of a flag or variable; empty if it accepts the text."""
+    """Describe the valid values if etcd rejects ``text`` in a flag or variable. Otherwise return an empty string."""
     kind = KEYS.get(name)
     if name in flagnames.BOOLEANS:
         return expected_in_file("boolean", gosyntax.boolean(text))

@@ -1,1 +1,1 @@
-"""etcd in a container that a systemd unit starts, with docker, podman or nerdctl."""
+"""Support for etcd in a docker, podman or nerdctl container that a systemd unit starts."""

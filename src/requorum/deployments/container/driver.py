@@ -1,8 +1,10 @@
-"""What is done with a container that a unit starts. Its unit is fenced, started and listened to as any other
-(:mod:`requorum.deployments.systemd.driver`); what is changed is changed in the container's env file, or in its command line.
+"""The driver for etcd in a container that a systemd unit starts.
 
-A container that the unit has left behind is removed with every stop: an engine may start it again by itself, past the fence,
-and the unit makes its own anew. Nothing of etcd's lies in it, else it would have been refused.
+The systemd driver fences and starts the unit and reads its logs. Settings are changed in etcd's config file, the
+container's env file or its command line.
+
+Every stop also removes the container, because the engine could restart it despite the fence. This is safe: the unit
+creates a new container, and discovery rejects any setup that stores etcd's files in the container's own file system.
 """
 
 import contextlib
@@ -25,29 +27,28 @@ STARTS_AT_ONCE = False
 
 
 def read_config(host: Connection, deployment: ContainerDeployment) -> MemberConfig:
-    """The member's configuration, with the host's paths; raises RequorumError where it is not understood."""
+    """Read the member's configuration and translate its paths to host paths."""
     return discovery.read_config(host, deployment)
 
 
 def fenced_by(host: Connection, deployment: ContainerDeployment) -> str:
-    """The run that fences this member; empty when none does."""
+    """Return the run that has fenced the member, or an empty string."""
     return systemd.fenced_by(host, deployment.service)
 
 
 def prepare(host: Connection, deployment: ContainerDeployment) -> None:
-    """As for any unit."""
+    """Prepare the fence of the container's systemd unit."""
     systemd.prepare(host, deployment.service)
 
 
 def fence(host: Connection, deployment: ContainerDeployment, run: str) -> None:
-    """Keep systemd from starting the unit, stop it, and leave its engine nothing to start."""
+    """Fence and stop the unit, then remove its container so that the engine cannot restart it."""
     systemd.fence(host, deployment.service, run)
     restarts.remove(host, deployment.run)
 
 
 def prove_fence(host: Connection, deployment: ContainerDeployment, etcd: Path, folders: Sequence[Path]) -> str:
-    """Try to start the unit; raises RequorumError unless systemd refuses, nothing is on the files, and the engine has nothing
-    left to start on them."""
+    """Verify the unit's fence, and check that the engine cannot restart a container that writes to ``directories``."""
     restarts.refuse_others(host, deployment.run, folders)
     return systemd.prove_fence(host, deployment.service, etcd, folders)
 
@@ -55,13 +56,13 @@ def prove_fence(host: Connection, deployment: ContainerDeployment, etcd: Path, f
 def lift(
     host: Connection, deployment: ContainerDeployment, run: str, changes: Mapping[str, str], _: Mapping[str, str]
 ) -> None:
-    """Make the changes where the settings stand, and take the fence away; originals stay set aside for a rollback."""
+    """Apply ``changes`` to the configuration and lift the unit's fence."""
     amend(host, deployment, run, changes)
     host.call(system_systemd.release, [deployment.service.unit], "")
 
 
 def amend(host: Connection, deployment: ContainerDeployment, run: str, changes: Mapping[str, str]) -> None:
-    """Change settings for the next start; originals stay set aside."""
+    """Change settings for the next start, keeping the original files for a rollback."""
     service = deployment.service
     if changes and service.config:
         hostfile.rewrite(host, service.config, run, lambda raw: configfile.edited(raw, changes, service.config))
@@ -70,101 +71,115 @@ def amend(host: Connection, deployment: ContainerDeployment, run: str, changes: 
 
 
 def _change(host: Connection, deployment: ContainerDeployment, run: str, changes: Mapping[str, str]) -> None:
-    """Flags, and variables of the command line, change there, in a drop-in of requorum's own; all others in the last env
-    file of the container, where it has one."""
-    service, made = deployment.service, deployment.run
-    own = discovery.started(host, deployment).command
-    flags = settings.from_flags(own.argv)
+    """Apply ``changes`` to the container's command line or env file.
+
+    Settings that are already on the command line are overridden in requorum's drop-in. The others go into the
+    container's last env file, or into the drop-in if there is no env file.
+    """
+    service, run_command = deployment.service, deployment.run
+    etcd_command = discovery.started(host, deployment).command
+    flags = settings.from_flags(etcd_command.argv)
     by_flag = {name: value for name, value in changes.items() if name in flags}
     variables = {settings.variable_of(name): value for name, value in changes.items() if name not in flags}
-    fixed = {name: value for name, value in variables.items() if name in own.environment}
-    if by_flag or fixed:
-        made = made.with_command(own.with_argv(settings.with_flags(own.argv, by_flag), fixed))
-    env_files, by_option = discovery.env_files(deployment), {variable.partition("=")[0] for variable in made.all("env")}
-    in_file = {name: value for name, value in variables.items() if env_files and name not in fixed.keys() | by_option}
+    inline = {name: value for name, value in variables.items() if name in etcd_command.environment}
+    if by_flag or inline:
+        run_command = run_command.with_command(
+            etcd_command.with_argv(settings.with_flags(etcd_command.argv, by_flag), inline)
+        )
+    env_files, by_option = (
+        discovery.env_files(deployment),
+        {variable.partition("=")[0] for variable in run_command.all("env")},
+    )
+    in_file = {name: value for name, value in variables.items() if env_files and name not in inline.keys() | by_option}
     if in_file:
-        path, engine = env_files[-1], Path(made.engine[0]).name
+        path, engine = env_files[-1], Path(run_command.engine[0]).name
         hostfile.rewrite(host, path, run, lambda raw: envlist.edited(raw, in_file, engine, path))
-    made = made.with_variables({name: value for name, value in variables.items() if name not in fixed | in_file})
-    if made != deployment.run:
+    run_command = run_command.with_variables(
+        {name: value for name, value in variables.items() if name not in inline | in_file}
+    )
+    if run_command != deployment.run:
         host.call(files.keep_aside, systemd.settings_path(service), run)
-        line = f"{service.prefix}{exec_line.joined(made.argv)}"
+        line = f"{service.prefix}{exec_line.joined(run_command.argv)}"
         host.call(
             system_systemd.settle, service.unit, f"# requorum run {run}\n[Service]\nExecStart=\nExecStart={line}\n"
         )
 
 
 def forget(host: Connection, deployment: ContainerDeployment) -> None:
-    """As for any unit; a container has no settings that are for its first start only."""
+    """Remove the temporary files that requorum added to the container's systemd unit."""
     systemd.forget(host, deployment.service)
 
 
 def put_back(host: Connection, deployment: ContainerDeployment, run: str, holder: str = "") -> None:
-    """Put the configuration back exactly as it was, and take the fence away, or give it to a ``holder``; starts nothing."""
+    """Restore the original configuration, then lift the fence or transfer it to ``holder``. Do not start the unit."""
     systemd.put_back(host, deployment.service, run, holder)
 
 
 def stop(host: Connection, deployment: ContainerDeployment, folders: Sequence[Path]) -> tuple[int, ...]:
-    """Stop the unit with its container, and any other etcd on these files. Returns the pids of those."""
+    """Stop the unit and its container, then stop any other etcd that uses ``directories`` and return those PIDs."""
     host.call(system_systemd.stop, deployment.service.unit)
     restarts.remove(host, deployment.run)
     return host.call(processes.stop_holders, list(folders))
 
 
 def start(host: Connection, deployment: ContainerDeployment, etcd: Path) -> None:
-    """Start the unit; after a power cut its old container may still have the name that the new one wants."""
+    """Start the unit. First remove any container left by a power failure, because its name would conflict."""
     restarts.remove(host, deployment.run)
     systemd.start(host, deployment.service, etcd)
 
 
 def fault_of_start(host: Connection, deployment: ContainerDeployment) -> str:
-    """Why it could not start, as far as that can be told before anything is moved."""
+    """Return a permission or DNS problem that would prevent the member from starting, or an empty string."""
     config = read_config(host, deployment)
     if not host.call(files.may_write, Path(config.data_dir), deployment.user):
-        return f"its container runs as user {deployment.user}, who may not write to {config.data_dir}"
+        return f"the container runs as user {deployment.user}, which cannot write to {config.data_dir}"
     return name_resolution.fault(host, config)
 
 
 def dead(host: Connection, deployment: ContainerDeployment, folders: Sequence[Path]) -> str:
-    """Why a member that was started does not run any more; empty while it does, also where its unit has left it to its
-    engine."""
+    """Return why the member stopped after being started, or an empty string if it is running.
+
+    A detached container counts as running even if its unit has exited.
+    """
     return "" if host.call(processes.holders_of, list(folders)) else systemd.dead(host, deployment.service, folders)
 
 
 def hindrance(_: Connection, __: ContainerDeployment) -> str:
-    """What keeps a unit from running is in its journal."""
+    """Return an empty string, because systemd reports a unit's problems in its own journal."""
     return ""
 
 
 def own_log(host: Connection, deployment: ContainerDeployment, lines: int) -> dict[str, str]:
-    """The end of the unit's journal."""
+    """Return the last lines of the unit's systemd journal."""
     return systemd.own_log(host, deployment.service, lines)
 
 
 def remove_set_aside(host: Connection, deployment: ContainerDeployment, run: str) -> None:
-    """Remove what a run kept of the configuration."""
+    """Delete the configuration files that ``run`` set aside."""
     systemd.remove_set_aside(host, deployment.service, run)
 
 
 def copy_out(host: Connection, deployment: ContainerDeployment, names: Sequence[str], folder: Path) -> Collection[str]:
-    """Copy programs out of the image into a folder of the host's; returns those that it had. A container is made for that, and
-    not started."""
-    engine, found = deployment.run.engine, []
+    """Copy binaries from the image to a host directory, and return the names of those that were found.
+
+    This creates a temporary container but does not start it.
+    """
+    engine, copied = deployment.run.engine, []
     try:
-        made = host.call(commands.run, [*engine, "create", deployment.image, "none"], seconds=COPY_SECONDS).out.split()[
-            -1
-        ]
+        container = host.call(
+            commands.run, [*engine, "create", deployment.image, "none"], seconds=COPY_SECONDS
+        ).out.split()[-1]
         for name in names:
-            for place in cri.IN_IMAGE:
+            for image_dir in cri.IN_IMAGE:
                 with contextlib.suppress(commands.ExitedNonZero):
-                    copy = [*engine, "cp", f"{made}:{place}/{name}", str(folder / name)]
+                    copy = [*engine, "cp", f"{container}:{image_dir}/{name}", str(folder / name)]
                     host.call(commands.run, copy, seconds=COPY_SECONDS)
-                    found.append(name)
+                    copied.append(name)
                     break
-        host.call(commands.run, [*engine, "rm", made], seconds=restarts.REMOVE_SECONDS)
+        host.call(commands.run, [*engine, "rm", container], seconds=restarts.REMOVE_SECONDS)
     except commands.ProgramError as err:
         raise RequorumError(
-            f"{host.name}: image {deployment.image} cannot be opened: {err}",
-            hint="bring the programs of this version along: --etcd-dir DIR",
+            f"{host.name}: cannot extract binaries from image {deployment.image}: {err}",
+            hint="supply etcd binaries of the same version with `--etcd-dir DIR`",
         ) from err
-    return found
+    return copied

@@ -1,6 +1,7 @@
-"""Read and edit the files of a container engine's ``--env-file``.
+"""Read and edit the files passed to a container engine's ``--env-file`` option.
 
-Each line is ``NAME=value``, or a name whose value comes from the engine's environment. Quotes and backslashes are data.
+Each line is either ``NAME=value`` or a name whose value comes from the engine's environment. Quotes and backslashes
+have no special meaning.
 """
 
 import re
@@ -10,33 +11,33 @@ from requorum.deployments import hostfile
 from requorum.errors import RequorumError
 
 _MAX_LINE = 1 << 16
-"""The limit of Go's line scanner, in bytes."""
+"""The maximum line length of Go's ``bufio.Scanner``, in bytes."""
 
 
 def assignments(raw: bytes, engine: str, path: str) -> list[tuple[int, str]]:
-    """Return the number and text of each line that sets a variable; raises RequorumError if the engine rejects the file."""
-    text, found = hostfile.decode(raw), []
-    for number, written in enumerate((text.removeprefix("\ufeff") if engine == "docker" else text).split("\n"), 1):
-        line = written.removesuffix("\r").lstrip(" \t" if engine == "podman" else None)
+    """Return the number and text of each line that sets a variable. Raise RequorumError if the engine rejects the file."""
+    text, entries = hostfile.decode(raw), []
+    for number, raw_line in enumerate((text.removeprefix("\ufeff") if engine == "docker" else text).split("\n"), 1):
+        line = raw_line.removesuffix("\r").lstrip(" \t" if engine == "podman" else None)
         line = "" if line.startswith("#") else line.rstrip() if engine == "nerdctl" else line
-        if problem := _problem(written, line, engine):
+        if problem := _problem(raw_line, line, engine):
             raise RequorumError(
                 f"{path}:{number}: {engine} rejects this file: {problem}", hint="fix that line and rerun the command"
             )
         if line:
-            found.append((number, re.sub("[\udc80-\udcff]", "\ufffd", line)))
-    return found
+            entries.append((number, re.sub("[\udc80-\udcff]", "\ufffd", line)))
+    return entries
 
 
-def _problem(written: str, line: str, engine: str) -> str:
-    if len(hostfile.encode(written)) >= _MAX_LINE:
+def _problem(raw_line: str, line: str, engine: str) -> str:
+    if len(hostfile.encode(raw_line)) >= _MAX_LINE:
         return "the line is 64 KiB or longer"
-    if engine == "docker" and re.search("[\udc80-\udcff]", written):
-        return "the line is not UTF-8"
+    if engine == "docker" and re.search("[\udc80-\udcff]", raw_line):
+        return "the line is not valid UTF-8"
     if engine == "docker" and re.search("[ \t]", line.partition("=")[0]):
         return "the variable's name contains whitespace"
     if "\0" in line and "=" in line:
-        return "the line contains a NUL byte, as in UTF-16"
+        return "the line contains a NUL byte (the file may be UTF-16)"
     return "the variable has no name" if line.startswith("=") else ""
 
 
@@ -51,7 +52,10 @@ def resolve(line: str, engine: str, inherited: Mapping[str, str]) -> dict[str, s
 
 
 def edited(raw: bytes, changes: Mapping[str, str], engine: str, path: str) -> bytes:
-    """Return the file with variables set at their last assignment, or else at the end. Every other byte is kept."""
+    """Return the file with ``changes`` applied, preserving all other bytes.
+
+    An existing variable is changed at its last assignment. A new variable is appended.
+    """
     text, entries = hostfile.decode(raw), assignments(raw, engine, path)
     lines, newline, added = text.split("\n"), hostfile.line_end(text), ""
     for name, value in changes.items():

@@ -1,4 +1,4 @@
-"""What a person would type for a container that a unit starts. Pure."""
+"""Runbook commands for etcd in a container that a systemd unit starts."""
 
 import os
 from collections.abc import Mapping
@@ -10,7 +10,7 @@ from requorum.shellwords import THEN, Line, line, operands
 
 
 def fence_at(deployment: ContainerDeployment) -> str:
-    """The drop-in that keeps systemd from starting its unit."""
+    """Return the path of the drop-in that prevents the container's unit from starting."""
     return systemd.fence_at(deployment.service)
 
 
@@ -20,7 +20,7 @@ def fence(deployment: ContainerDeployment, run: str) -> tuple[Line, ...]:
 
 def _remove(deployment: ContainerDeployment) -> tuple[Line, ...]:
     name = deployment.run.last("name")
-    note = "its engine may start it again by itself"
+    note = "otherwise the engine may restart the container"
     return (line(*_engine(deployment), "rm", "--force", *operands(name), note=note),) if name else ()
 
 
@@ -28,11 +28,11 @@ def lift(
     deployment: ContainerDeployment,
     run: str,
     changes: Mapping[str, str],
-    for_now: Mapping[str, str],
+    temporary: Mapping[str, str],
     config: MemberConfig,
 ) -> tuple[Line, ...]:
-    """Where each setting stands: in the config file, in the env file, or in the container's command line."""
-    return systemd.lift(deployment.service, run, changes, for_now, config)
+    """Return the commands that change the settings and lift the fence of the container's unit."""
+    return systemd.lift(deployment.service, run, changes, temporary, config)
 
 
 def start(deployment: ContainerDeployment) -> tuple[Line, ...]:

@@ -1,7 +1,7 @@
-"""The command line of ``docker run``, which podman and nerdctl have as well: its options, and what they mount. Pure.
+"""Parse the options and mounts of ``docker run``, ``podman run`` and ``nerdctl run``.
 
-They are read as the engines' own parser does (pflag). An option that is not known here is refused by name: it may change what
-a path means, or an owner.
+The rules are those of pflag, the parser that the engines use. Unknown options are rejected, because they could change
+the meaning of a path or the ownership of files.
 """
 
 import os
@@ -43,48 +43,54 @@ _MOUNT = (
     "suid nosuid dev nodev"
 )
 ALONE = frozenset(_ALONE.split())
-"""Options that never take the next word."""
+"""Options that never consume the next argument as their value."""
 WITH_VALUE = frozenset(_WITH_VALUE.split())
 PLAIN_MOUNT = frozenset(_MOUNT.split())
-"""What a mount may say besides its two paths: nothing of it changes where it leads, or who owns what."""
+"""Mount options that affect neither path mapping nor file ownership."""
 ELSEWHERE = ("-H", "--host", "-c", "--context", "--connection", "-r", "--remote", "--url")
-"""An engine's own options that name another engine."""
-_HINT = "give the data dirs as they lie on the hosts: requorum survey DIR DIR DIR, then requorum rebuild DIR DIR DIR -o FILE"
+"""Global options that can select a remote container engine."""
+_HINT = (
+    "find the data dirs on the hosts and run `requorum survey DIR DIR DIR`, then `requorum rebuild DIR DIR DIR -o FILE`"
+)
 
 
 def read(words: Sequence[str], where: str) -> RunCommand:
-    """The parts of an engine's command line; raises RequorumError for what is not understood."""
+    """Parse a container engine's ``run`` command. Raise RequorumError if it is not supported."""
     engine = os.path.basename(words[0])
-    begin = next((number for number, word in enumerate(words) if word == "run"), 0)
-    if not begin:
+    run_index = next((number for number, word in enumerate(words) if word == "run"), 0)
+    if not run_index:
         raise RequorumError(
-            f"{where}: {engine} does not run a container of its own there, but {' '.join(words[1:3]) or 'nothing'}",
-            hint=f"let the unit make its container: {engine} run --rm …",
+            f"{where}: expected `{engine} run`, but {engine} is called with {' '.join(words[1:3]) or 'no arguments'}",
+            hint=f"change the unit to create its container with `{engine} run --rm …`",
         )
-    own = [word for word in words[:begin] if word != "container"]
-    if away := next((word for word in own[1:] if word.startswith(ELSEWHERE)), ""):
-        raise RequorumError(f"{where}: {engine} {away} may be an engine of another host", hint=_HINT)
+    engine_argv = [word for word in words[:run_index] if word != "container"]
+    if remote_option := next((word for word in engine_argv[1:] if word.startswith(ELSEWHERE)), ""):
+        raise RequorumError(
+            f"{where}: `{engine} {remote_option}` may connect to a container engine on another host", hint=_HINT
+        )
     options: list[tuple[str, str]] = []
-    position = begin + 1
+    position = run_index + 1
     while position < len(words) and words[position].startswith("-") and words[position] not in ("-", "--"):
-        taken, position = _option(words, position)
-        if strange := next((name for name, _ in taken if name not in ALONE | WITH_VALUE), ""):
-            raise RequorumError(f"{where}: {engine} run --{strange} is not understood", hint=_HINT)
-        options += taken
+        parsed, position = _option(words, position)
+        if unknown := next((name for name, _ in parsed if name not in ALONE | WITH_VALUE), ""):
+            raise RequorumError(f"{where}: `{engine} run --{unknown}` is not supported", hint=_HINT)
+        options += parsed
     position += words[position : position + 1] == ["--"]
     if position >= len(words):
-        raise RequorumError(f"{where}: {engine} run names no image", hint=_HINT)
+        raise RequorumError(f"{where}: `{engine} run` does not specify an image", hint=_HINT)
     return _checked(
         RunCommand(
-            engine=tuple(own), options=tuple(options), image=words[position], words=tuple(words[position + 1 :])
+            engine=tuple(engine_argv), options=tuple(options), image=words[position], words=tuple(words[position + 1 :])
         ),
         where,
     )
 
 
 def _option(words: Sequence[str], position: int) -> tuple[list[tuple[str, str]], int]:
-    """The options that a word holds, and where the next one stands. Short ones that take no value may share a word with one
-    that does (``-itv /a:/b``)."""
+    """Return the options in the argument at ``position``, and the position of the next unread argument.
+
+    One argument can combine several short options, as in ``-itv /a:/b``.
+    """
     pairs: list[tuple[str, str]] = []
     name, equals, value = words[position].removeprefix("--").partition("=")
     if not words[position].startswith("--"):
@@ -102,34 +108,39 @@ def _option(words: Sequence[str], position: int) -> tuple[list[tuple[str, str]],
     return [*pairs, (name, "".join(words[position + 1 : position + 2]))], position + 2
 
 
-def _checked(run: RunCommand, where: str) -> RunCommand:
-    """Raise RequorumError for options by which the container's addresses, or its users, are not the host's."""
+def _checked(run: RunCommand, location: str) -> RunCommand:
+    """Return ``run`` if its network, user namespace and restart policy are supported. Otherwise raise RequorumError."""
     engine = os.path.basename(run.engine[0])
     if run.last("network") != "host":
         raise RequorumError(
-            f"{where}: the container has a network of its own, so the addresses in etcd's settings are not the host's",
-            hint=f"{engine} run --network host",
+            f"{location}: the container does not use the host network, so the addresses in etcd's settings are not "
+            "host addresses",
+            hint=f"start the container with `{engine} run --network host`",
         )
     if run.last("userns") not in ("", "host"):
         raise RequorumError(
-            f"{where}: with --userns={run.last('userns')} the users of the container are not the host's", hint=_HINT
+            f"{location}: with --userns={run.last('userns')}, user IDs in the container differ from those on the host",
+            hint=_HINT,
         )
     if run.last("restart") not in ("", "no") and not run.last("name"):
         raise RequorumError(
-            f"{where}: {engine} starts the container again by itself, and it has no name by which it could be stopped",
-            hint=f"{engine} run --name etcd",
+            f"{location}: {engine} restarts the container automatically, and requorum cannot stop it because it "
+            "has no name",
+            hint=f"name the container with `{engine} run --name etcd`",
         )
     return run
 
 
 def mounts(run: RunCommand, where: str) -> list[tuple[str, str]]:
-    """(path in the container, path on the host or name of a volume) of every mount; raises RequorumError for one whose files
-    would not be the host's as they are."""
+    """Return each mount as a pair of its container path and its source, which is a host path or a volume name.
+
+    Raise RequorumError for a mount that does not expose the host's files unchanged.
+    """
     pairs = []
     for value in run.all("volume"):
         source, _, rest = value.partition(":")
-        target, _, more = rest.partition(":")
-        pairs.append(_mount(source, target, more.split(",") if more else [], value, where))
+        target, _, mount_options = rest.partition(":")
+        pairs.append(_mount(source, target, mount_options.split(",") if mount_options else [], value, where))
     for value in run.all("mount"):
         keys = dict(word.partition("=")[::2] for word in value.split(","))
         source = keys.pop("source", "") or keys.pop("src", "")
@@ -141,21 +152,22 @@ def mounts(run: RunCommand, where: str) -> list[tuple[str, str]]:
     return pairs
 
 
-def _mount(source: str, target: str, more: Sequence[str], value: str, where: str) -> tuple[str, str]:
-    strange = [word for word in more if word not in PLAIN_MOUNT]
-    if strange or not source or not target.startswith("/") or ("/" in source and not source.startswith("/")):
-        what = f" ({strange[0]})" if strange else ""
-        raise RequorumError(f"{where}: what is mounted by {value!r} is not understood{what}", hint=_HINT)
+def _mount(source: str, target: str, mount_options: Sequence[str], value: str, location: str) -> tuple[str, str]:
+    unknown = [word for word in mount_options if word not in PLAIN_MOUNT]
+    if unknown or not source or not target.startswith("/") or ("/" in source and not source.startswith("/")):
+        detail = f" (option {unknown[0]})" if unknown else ""
+        raise RequorumError(f"{location}: mount {value!r} is not supported{detail}", hint=_HINT)
     return posixpath.normpath(target), source
 
 
 def on_host(path: str, mounted: Sequence[tuple[str, str]], where: str) -> str:
-    """Where a path of the container lies on the host; raises RequorumError for one that lies in the container alone."""
+    """Translate a container path to a host path. Raise RequorumError if no mount contains it."""
     path = posixpath.normpath(path)
-    fitting = [mount for mount in mounted if f"{path}/".startswith(f"{mount[0].rstrip('/')}/")]
-    if not fitting:
+    matching = [mount for mount in mounted if f"{path}/".startswith(f"{mount[0].rstrip('/')}/")]
+    if not matching:
         raise RequorumError(
-            f"{where}: {path} lies in the container alone, and is gone with it", hint="mount a folder of the host there"
+            f"{where}: {path} is not mounted from the host, so it is lost when the container is removed",
+            hint="mount a host directory at that path",
         )
-    target, source = max(fitting, key=lambda mount: len(mount[0]))
+    target, source = max(matching, key=lambda mount: len(mount[0]))
     return posixpath.normpath(f"{source}/{path[len(target) :]}")

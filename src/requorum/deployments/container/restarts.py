@@ -1,5 +1,8 @@
-"""What an engine starts by itself, past a fence that only systemd respects: dockerd starts containers with a restart policy again
-when it begins, at boot or later, whether their unit is enabled or not (measured, 20.10)."""
+"""Prevent a container engine from restarting etcd despite the systemd fence.
+
+Whenever dockerd starts, it restarts containers that have a restart policy, even if their unit is disabled (observed
+with Docker 20.10).
+"""
 
 import contextlib
 import os
@@ -17,12 +20,12 @@ REMOVE_SECONDS = 120.0
 ASK_SECONDS = 30.0
 _TRIES = 3
 _STARTED = {"docker": ("always", "unless-stopped", "on-failure"), "podman": ("always", "unless-stopped")}
-"""The restart policies with which an engine starts containers by itself at boot; nerdctl does not tell of them."""
+"""The restart policies that make each engine start a container at boot. nerdctl does not report its policies."""
 _TOLD = "{{.HostConfig.RestartPolicy.Name}}\t{{.Name}}{{range .Mounts}}{{if .RW}}\t{{.Source}}{{end}}{{end}}"
 
 
 def refuse_to_wake(host: Connection, engine: str, where: str) -> None:
-    """Raise RequorumError where docker is stopped, and any question would start it by its socket, with its containers."""
+    """Raise RequorumError if docker is stopped and a query would start it, and its containers, by socket activation."""
     if engine != "docker":
         return
     argv = ["systemctl", "show", "--property=SubState", "--property=Job", "docker.socket", "docker.service"]
@@ -30,58 +33,73 @@ def refuse_to_wake(host: Connection, engine: str, where: str) -> None:
         states = host.call(commands.run, argv, seconds=ASK_SECONDS).out
     except commands.ProgramError as err:
         if isinstance(err, commands.NotFound) or "not been booted with systemd" in err.detail:
-            return  # without systemd nothing listens in its place
+            return  # there is no socket activation without systemd
         raise RequorumError(
-            f"{where}: cannot tell whether docker is stopped: {err}", hint="check `systemctl status docker` there"
+            f"{where}: cannot determine whether docker is stopped: {err}",
+            hint="check `systemctl status docker` on the host",
         ) from err
     if would_wake(states):
         raise RequorumError(
-            f"{where}: docker is stopped; a question about etcd's container would start it, and it may start etcd by itself",
-            hint="if etcd may start: systemctl start docker; else look at the data dirs alone: requorum survey DIR DIR DIR",
+            f"{where}: docker is stopped; inspecting the etcd container would start docker, which could then "
+            "start etcd",
+            hint="if it is safe for etcd to start, run `systemctl start docker`; otherwise run "
+            "`requorum survey DIR DIR DIR` to read only the data dirs",
         )
 
 
 def would_wake(states: str) -> bool:
-    """Whether systemd listens in place of a docker that is stopped, and is not to start yet (as it is while a host boots)."""
+    """Return whether docker.socket is listening while docker.service is stopped and has no pending job.
+
+    A job is pending while the host boots, for example. In that case docker is about to start anyway.
+    """
     socket, _, service = states.partition("\n\n")
     stopped = re.search(r"^SubState=(dead|failed)$", service, re.MULTILINE)
     return "SubState=listening" in socket and bool(stopped) and not re.search(r"^Job=[1-9]", service, re.MULTILINE)
 
 
 def remove(host: Connection, run: RunCommand) -> None:
-    """Remove the container that a unit has left behind, where it has a name."""
+    """Stop and remove the unit's container. Do nothing if the container has no name."""
     name, engine = run.last("name"), run.engine
     if not name:
         return
-    with contextlib.suppress(commands.ExitedNonZero):  # it is not there, or ended meanwhile
+    with contextlib.suppress(commands.ExitedNonZero):  # the container does not exist or has just exited
         host.call(commands.run, [*engine, "stop", name], seconds=REMOVE_SECONDS)
     try:
         host.call(commands.run, [*engine, "rm", "--force", name], seconds=REMOVE_SECONDS)
     except commands.ProgramError as err:
         if "no such container" not in err.detail.lower():
             raise RequorumError(
-                f"{host.name}: container {name} cannot be removed: {err}",
-                hint=f"{os.path.basename(engine[0])} may start it again by itself: start the engine, or remove it there",
+                f"{host.name}: cannot remove container {name}: {err}",
+                hint="start the container engine or remove the container manually; otherwise "
+                f"{os.path.basename(engine[0])} may restart it",
             ) from err
 
 
 def refuse_others(host: Connection, run: RunCommand, folders: Sequence[Path]) -> None:
-    """Raise RequorumError where the engine would start a container by itself that writes to a member's files: one that somebody
-    made by hand may be waiting for its next try, and is no process meanwhile."""
+    """Raise RequorumError if the engine may automatically restart a container that can write to ``directories``.
+
+    A manually created container has no process between restart attempts, so a process check would miss it.
+    """
     engine = os.path.basename(run.engine[0])
     for line in _containers(host, run) if engine in _STARTED else ():
         policy, name, *sources = line.split("\t")
-        written = [source for source in sources if any(Path(source).is_relative_to(folder) for folder in folders)]
-        if policy in _STARTED[engine] and written:
+        writable = [
+            source for source in sources if any(Path(source).is_relative_to(directory) for directory in folders)
+        ]
+        if policy in _STARTED[engine] and writable:
             name = name.lstrip("/")
             raise RequorumError(
-                f"the fence does not hold: {engine} may start container {name} by itself, which writes to {written[0]}",
-                hint=f"on {host.name}: {engine} rm --force {quote(name)} (what it has mounted stays)",
+                f"the fence is not effective: {engine} may restart container {name}, which can write to {writable[0]}",
+                hint=f"run `{engine} rm --force {quote(name)}` on {host.name} to remove the container; its "
+                "mounted data is kept",
             )
 
 
 def _containers(host: Connection, run: RunCommand) -> list[str]:
-    """A line for each container, running or not: they may come and go between the two questions."""
+    """Return one line per container, running or not, with its restart policy, name and writable mounts.
+
+    Retry if a container disappears between ``ps`` and ``inspect``.
+    """
     for tries_left in reversed(range(_TRIES)):
         try:
             ids = host.call(commands.run, [*run.engine, "ps", "--all", "--quiet"], seconds=ASK_SECONDS).out.split()
@@ -90,7 +108,8 @@ def _containers(host: Connection, run: RunCommand) -> list[str]:
         except commands.ProgramError as err:
             if not tries_left or "no such container" not in err.detail.lower():
                 raise RequorumError(
-                    f"{host.name}: what {run.engine[0]} may start by itself is not known: {err}",
-                    hint=f"{os.path.basename(run.engine[0])} ps --all must answer: start the engine",
+                    f"{host.name}: cannot determine which containers {run.engine[0]} may restart: {err}",
+                    hint="start the container engine, then check that "
+                    f"`{os.path.basename(run.engine[0])} ps --all` succeeds",
                 ) from err
     return []

@@ -1,4 +1,4 @@
-"""A container with etcd that a systemd unit starts. An inventory names the unit; that it starts a container is found."""
+"""The types that describe an etcd container started by a systemd unit."""
 
 from __future__ import annotations
 
@@ -11,8 +11,12 @@ from requorum.etcd.versions import of_image
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RunCommand:
-    """``docker run``, or another engine's: the engine with its own options, those of the container by their long names, its
-    image, and the words behind that."""
+    """A parsed ``run`` command of docker, podman or nerdctl.
+
+    - ``engine``: the engine's binary and global options
+    - ``options``: the long name and value of each container option
+    - ``words``: the arguments after the image
+    """
 
     engine: tuple[str, ...]
     options: tuple[tuple[str, str], ...]
@@ -20,39 +24,43 @@ class RunCommand:
     words: tuple[str, ...] = ()
 
     def all(self, name: str) -> tuple[str, ...]:
-        """Every value of an option, in their order."""
+        """Return all values of an option, in command-line order."""
         return tuple(value for option, value in self.options if option == name)
 
     def last(self, name: str) -> str:
-        """The value of an option that counts once; empty where it is not there."""
+        """Return the last value of an option, or an empty string if it is not set."""
         return (self.all(name) or ("",))[-1]
 
     def with_variables(self, variables: dict[str, str]) -> RunCommand:
-        """The same with more variables for the container: they count more than those before them."""
+        """Return a copy with additional environment variables, which override existing ones."""
         return replace(
             self, options=(*self.options, *(("env", f"{name}={value}") for name, value in variables.items()))
         )
 
     def with_command(self, words: list[str]) -> RunCommand:
-        """The same with another command line in the container, whatever its image would start."""
+        """Return a copy that runs ``words`` in the container, overriding the image's entrypoint and command."""
         options = (*((name, value) for name, value in self.options if name != "entrypoint"), ("entrypoint", words[0]))
         return replace(self, options=options, words=tuple(words[1:]))
 
     @property
     def argv(self) -> tuple[str, ...]:
-        """The command line."""
+        """The full command line."""
         options = (f"--{name}={value}" for name, value in self.options)
         return (*self.engine, "run", *options, self.image, *self.words)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ContainerDeployment:
-    """etcd in a container.
+    """An etcd member that runs in a container.
 
-    ``service`` is the unit that starts it, with the container's env files and etcd's config file among its own. ``run`` is
-    what the unit comes to, and stands at ``run_at``. ``command`` is what the container starts, ``variables`` are those of its
-    image, ``folder`` is its working directory; ``mounts`` are folders and files of the host by their paths in the container.
-    ``user`` is a number, or root.
+    - ``service``: the unit that starts the container; its files include the container's env files and etcd's config
+      file
+    - ``run``, ``run_at``: the engine's ``run`` command and the location where it is defined
+    - ``command``: the command line inside the container
+    - ``variables``: the etcd environment variables that the image sets
+    - ``folder``: the working directory inside the container
+    - ``mounts``: pairs of a container path and a host path
+    - ``user``: a numeric user ID, or ``root``
     """
 
     service: SystemdDeployment
@@ -103,4 +111,4 @@ class ContainerDeployment:
         return of_image(self.image)
 
     def upgrade(self, version: str, host: str) -> str:
-        return f"name an image of etcd {version} at {self.run_at} on {host}"
+        return f"change the image in {self.run_at} on {host} to etcd {version}"

@@ -1,1 +1,1 @@
-"""YAML and JSON as etcd and kubelet read them: with sigs.k8s.io/yaml, which converts go-yaml v2's result to JSON."""
+"""Read YAML and JSON as etcd and kubelet do. Both use sigs.k8s.io/yaml, which converts go-yaml v2's output to JSON."""

@@ -1,7 +1,7 @@
-"""Parse a file's first document into values that know their position.
+"""Parse the first YAML document in a file into nodes that record their source positions.
 
-go-yaml differs from Python's loaders: a repeated key replaces the earlier one, a merge (``<<``) also replaces the keys
-above it, and later documents are never parsed.
+The rules follow go-yaml, which differs from Python's loaders. A repeated key replaces the earlier one, a merge (``<<``)
+overrides the keys before it, and later documents are never parsed.
 """
 
 import bisect
@@ -22,19 +22,22 @@ from requorum.errors import RequorumError
 
 MAX_DEPTH = 100
 MAX_VALUES = 50_000
-"""Counted with aliases expanded: a few lines of nested aliases can exceed any memory."""
+"""The maximum number of values after expanding aliases. A few lines of nested aliases could otherwise exhaust memory."""
 _CACHED_FILES = 64
-"""A recovery reads the same manifests about a hundred times. This holds those of seven hosts."""
+"""The size of the parse cache, enough for seven hosts. A recovery reads the same manifests about a hundred times."""
 _ENCODINGS = {codecs.BOM_UTF8: "utf-8", codecs.BOM_UTF16_LE: "utf-16-le", codecs.BOM_UTF16_BE: "utf-16-be"}
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Node:
-    """A scalar, a list of nodes or a dict of nodes, at ``text[start:end]``.
+    """A scalar, a list of nodes or a dict of nodes, located at ``text[start:end]``.
 
-    ``line`` is the line of its key, if it has one. ``indent`` is the column of a block collection's entries. ``tail`` is
-    where the last entry ends. ``anchor`` is the node that an alias repeats; ``merged`` marks a value that came from ``<<``.
-    ``size`` and ``height`` count the values and levels in it.
+    - ``line``: the line number of the node's key, or of the node itself if it has no key
+    - ``indent``: the column of a block collection's entries
+    - ``tail``: the offset at which the last entry ends
+    - ``anchor``: for an alias, the node that it refers to
+    - ``merged``: whether the value came from a ``<<`` merge
+    - ``size``, ``height``: the number of values and nesting levels in the node
     """
 
     value: Any
@@ -49,13 +52,13 @@ class Node:
     height: int = 0
 
     def plain(self) -> Any:
-        """Return a copy made of ordinary Python values."""
+        """Convert the node recursively to ordinary Python values."""
         if isinstance(self.value, dict):
             return {key: node.plain() for key, node in self.value.items()}
         return [node.plain() for node in self.value] if isinstance(self.value, list) else self.value
 
     def items_of(self, key: str) -> "list[Node]":
-        """Return the items of the list under ``key`` in this mapping; none if it is missing or null."""
+        """Return the items of the list under ``key``, or an empty list if the key is missing or null."""
         return (self.value[key].value or []) if key in self.value else []
 
 
@@ -70,10 +73,10 @@ class Document:
     root: Node
     aliases: tuple[Node, ...]
     repeated_line: int
-    """The line of a key that its mapping already has, or 0."""
+    """The line number of a duplicate key, or 0 if there is none."""
 
     def with_text(self, text: str) -> "Document":
-        """Parse ``text`` as a new version of this file; raises RequorumError."""
+        """Parse ``text`` as a new version of this file. Raise RequorumError if it is invalid."""
         return _parse(text, self.path, self.bom, self.is_json)
 
     def encoded(self) -> bytes:
@@ -84,14 +87,17 @@ class Document:
 
 @functools.lru_cache(maxsize=_CACHED_FILES)
 def load(raw: bytes, path: str, *, detect_json: bool = False) -> Document:
-    """Parse a file; raises RequorumError. With ``detect_json``, as in Kubernetes, a leading ``{`` means strict JSON."""
+    """Parse a file, raising RequorumError if it is invalid.
+
+    With ``detect_json``, a file that starts with ``{`` is parsed as strict JSON, as in Kubernetes.
+    """
     hostfile.check_size(raw, path)
     bom = next((mark for mark in _ENCODINGS if raw.startswith(mark)), b"")
     encoding = _ENCODINGS.get(bom, "utf-8")
     try:
         text = raw[len(bom) :].decode(encoding, "surrogateescape" if encoding == "utf-8" else "strict")
     except UnicodeDecodeError as err:
-        raise RequorumError(f"{path}: not YAML: invalid UTF-16", hint="save the file as UTF-8") from err
+        raise RequorumError(f"{path}: invalid YAML: malformed UTF-16", hint="save the file as UTF-8") from err
     return _parse(text, path, bom, detect_json and not bom and text.lstrip().startswith("{"))
 
 
@@ -104,15 +110,15 @@ def _parse(text: str, path: str, bom: bytes, is_json: bool) -> Document:
     except RecursionError as err:
         raise _too_deep(path) from err
     except json.JSONDecodeError as err:
-        raise RequorumError(f"{path}:{err.lineno}: not JSON: {err.msg}", hint=hint) from err
+        raise RequorumError(f"{path}:{err.lineno}: invalid JSON: {err.msg}", hint=hint) from err
     except yaml.reader.ReaderError as err:
         line = hostfile.encode(text).count(b"\n", 0, err.position) + 1
-        raise RequorumError(f"{path}:{line}: not YAML: {err.reason}", hint="save the file as UTF-8 text") from err
+        raise RequorumError(f"{path}:{line}: invalid YAML: {err.reason}", hint="save the file as UTF-8 text") from err
     except yaml.MarkedYAMLError as err:
         line = builder.line_at(err.problem_mark.index if err.problem_mark else 0)
-        raise RequorumError(f"{path}:{line}: not YAML: {err.problem}", hint=hint) from err
+        raise RequorumError(f"{path}:{line}: invalid YAML: {err.problem}", hint=hint) from err
     except ValueError as err:
-        raise RequorumError(f"{path}:{builder.nonfinite_line or builder.line}: not YAML: {err}", hint=hint) from err
+        raise RequorumError(f"{path}:{builder.nonfinite_line or builder.line}: invalid YAML: {err}", hint=hint) from err
     return Document(
         path=path,
         text=text,
@@ -124,12 +130,12 @@ def _parse(text: str, path: str, bom: bytes, is_json: bool) -> Document:
     )
 
 
-def _too_deep(where: str) -> hostfile.OverLimit:
-    return hostfile.OverLimit(where, f"nested too deeply: the limit is {MAX_DEPTH} levels")
+def _too_deep(location: str) -> hostfile.OverLimit:
+    return hostfile.OverLimit(location, f"nested too deeply: the limit is {MAX_DEPTH} levels")
 
 
 class _Builder:
-    """Turns parser events into nodes, and stops as soon as a limit is exceeded."""
+    """A builder that converts parser events to nodes and stops as soon as a size or depth limit is exceeded."""
 
     def __init__(self, text: str, path: str, is_json: bool) -> None:
         self._text, self._path, self._is_json = text, path, is_json
@@ -148,7 +154,7 @@ class _Builder:
         for event in events:
             if isinstance(event, yaml.NodeEvent):
                 node = self._node(event, events, 0)
-                next(events, None)  # an error before the document's end counts
+                next(events, None)  # surface any syntax error before the end of the document
                 return node
         return Node(value=None, start=len(self._text), end=len(self._text), line=1)
 
@@ -157,7 +163,9 @@ class _Builder:
         if depth > MAX_DEPTH:
             raise _too_deep(f"{self._path}:{self.line}")
         if self._count > MAX_VALUES:
-            raise hostfile.OverLimit(self._path, f"the file exceeds the limit of {MAX_VALUES} values, aliases expanded")
+            raise hostfile.OverLimit(
+                self._path, f"the file exceeds the limit of {MAX_VALUES} values after expanding aliases"
+            )
 
     def _node(self, event: Any, events: Iterator[Any], depth: int) -> Node:
         start, end = event.start_mark.index, event.end_mark.index
@@ -194,7 +202,7 @@ class _Builder:
             children.append(self._node(event, events, depth))
         is_list, mark = isinstance(opening, yaml.SequenceStartEvent), opening.end_mark
         tail = children[-1].end if children else mark.index
-        after_dash = is_list and not self._text.startswith("-", mark.index)  # a list at the column of its key
+        after_dash = is_list and not self._text.startswith("-", mark.index)  # the list is not indented under its key
         return Node(
             value=children if is_list else self._mapping(children),
             start=opening.start_mark.index,
@@ -213,7 +221,7 @@ class _Builder:
             if key.value == "<<" and self._text[key.end - 1] == "<":
                 for source in reversed(node.value) if isinstance(node.value, list) and not node.anchor else [node]:
                     if not isinstance(source.value, dict):
-                        raise ValueError("<< needs a mapping or a list of mappings")
+                        raise ValueError("the merge key << requires a mapping or a list of mappings")
                     entries.update({name: replace(child, merged=True) for name, child in source.value.items()})
             elif key.value is None or isinstance(key.value, dict | list):
                 raise ValueError("a key must be a string, a number or a boolean")
@@ -226,7 +234,7 @@ class _Builder:
 
 
 def _overlay(old: Node | None, new: Node) -> Node:
-    """Combine the values of a repeated JSON key. Go decodes the later one into what the earlier one left."""
+    """Merge the values of a repeated JSON key as Go does, by decoding the later value on top of the earlier one."""
     if old and isinstance(old.value, dict) and isinstance(new.value, dict):
         later = {key: _overlay(old.value.get(key), node) for key, node in new.value.items()}
         return replace(new, value=old.value | later)

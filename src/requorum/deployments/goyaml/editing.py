@@ -1,4 +1,4 @@
-"""Change values in a document and keep every other byte: comments, quotes, line ends, encoding and later documents."""
+"""Change values in a YAML document while preserving comments, quotes, line endings, encoding and later documents."""
 
 import contextlib
 import json
@@ -23,10 +23,10 @@ class _Splice(NamedTuple):
 
 
 def edited(document: Document, wanted: Any) -> bytes:
-    """Return the file changed so that its value is ``wanted``.
+    """Return the file's bytes, edited so that the document's value equals ``wanted``.
 
-    The result is parsed again. If an unusual layout defeats the small edit, the value is written as JSON, which is also
-    YAML: a recovery must not stop for the sake of comments that the set-aside original still has.
+    The result is verified by parsing it again. If an unusual layout prevents a minimal edit, the whole value is written
+    as JSON, which is valid YAML. That drops the comments, but the original file is kept and the recovery can continue.
     """
     with contextlib.suppress(RequorumError):
         detached = _detach_aliases(document, wanted)
@@ -37,11 +37,11 @@ def edited(document: Document, wanted: Any) -> bytes:
 
 
 def _same(node: Node, wanted: Any) -> bool:
-    return json.dumps(node.plain(), sort_keys=True) == json.dumps(wanted, sort_keys=True)  # == takes 1 for true
+    return json.dumps(node.plain(), sort_keys=True) == json.dumps(wanted, sort_keys=True)  # == treats 1 as True
 
 
 def _detach_aliases(document: Document, wanted: Any) -> Document:
-    """Write out each alias whose anchor is about to change, so that it keeps its value."""
+    """Expand each alias whose anchor is about to change, so that the alias keeps its value."""
     splices = list(_splices(document, document.root, wanted, in_flow=False))
     copies = []
     for alias in document.aliases:

@@ -1,4 +1,4 @@
-"""The checks that Kubernetes makes when it decodes an object. Keys are case-sensitive, and no value is converted."""
+"""Validate an object as Kubernetes does when decoding it. Keys are case-sensitive, and types are never coerced."""
 
 from collections.abc import Mapping
 from typing import Any
@@ -17,29 +17,30 @@ _NAMES = {
 
 
 def type_field(data: Mapping[str, Any], name: str) -> Any:
-    """Return ``kind`` or ``apiVersion``. Only these two are found in any case."""
+    """Return the value of ``kind`` or ``apiVersion``, the only two keys that Kubernetes matches case-insensitively."""
     return next((data[key] for key in sorted(data, reverse=True) if key.lower() == name.lower()), None)
 
 
 def check(document: Document, api_version: str, kind: str, shape: Mapping[str, Any]) -> None:
-    """Raise RequorumError unless the document is such an object. An empty ``api_version`` allows any.
+    """Raise RequorumError unless the document has the given API version, kind and shape.
 
-    ``shape`` maps each key to a type, a nested shape, or a list of one of those. Other keys are ignored; null always fits.
+    An empty ``api_version`` matches any version. ``shape`` maps each key to a type, a nested shape, or a list
+    containing one of those. Other keys are ignored, and null is always accepted.
     """
     _check(document.root, shape, "the document", document.path)
     data = document.root.plain() or {}
-    for name, wanted in (("apiVersion", api_version), ("kind", kind)):
-        if wanted and type_field(data, name) != wanted:
-            raise rejected(document.path, f"{name} must be {wanted}")
+    for name, expected in (("apiVersion", api_version), ("kind", kind)):
+        if expected and type_field(data, name) != expected:
+            raise rejected(document.path, f"{name} must be {expected}")
 
 
 def _check(node: Node, shape: Any, name: str, path: str) -> None:
     if node.value is None or shape is None:
         return
-    wanted = shape if isinstance(shape, type) else type(shape)
+    expected = shape if isinstance(shape, type) else type(shape)
     actual = type(node.value)
-    if actual is not wanted:
-        raise rejected(f"{path}:{node.line}", f"{name} must be {_NAMES[wanted]}")
+    if actual is not expected:
+        raise rejected(f"{path}:{node.line}", f"{name} must be {_NAMES[expected]}")
     if isinstance(shape, list):
         for item in node.value:
             _check(item, shape[0], f"each item of {name}", path)
@@ -49,5 +50,5 @@ def _check(node: Node, shape: Any, name: str, path: str) -> None:
 
 
 def rejected(where: str, problem: str) -> RequorumError:
-    """Return the error for a file that kubelet does not load."""
+    """Return the error for a file that kubelet refuses to load."""
     return RequorumError(f"{where}: kubelet rejects this file: {problem}", hint="fix the file and rerun the command")

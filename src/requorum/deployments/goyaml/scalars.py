@@ -1,4 +1,4 @@
-"""The types that go-yaml v2 gives to scalars: YAML 1.1 booleans, Go's numbers, and no dates or base 60."""
+"""Resolve scalar types as go-yaml v2 does, with YAML 1.1 booleans and Go numbers but no dates or base-60 numbers."""
 
 import base64
 import math
@@ -22,20 +22,20 @@ _TYPES: dict[str, tuple[type, ...]] = {"bool": (bool,), "int": (int,), "float": 
 
 
 def unquoted(text: str) -> Scalar:
-    """Return the value of a scalar without quotes or a tag. A whole float is an integer once it is JSON."""
+    """Return the value of an unquoted, untagged scalar. A float such as 1.0 becomes an integer, as in Go's JSON output."""
     if text in _WORDS:
         return _WORDS[text]
     digits = text if text.startswith("_") else text.replace("_", "")
-    whole = gosyntax.integer(digits)
-    if whole is not None and -(1 << 63) <= whole < 1 << 64:
-        return whole
+    integer = gosyntax.integer(digits)
+    if integer is not None and -(1 << 63) <= integer < 1 << 64:
+        return integer
     if _FLOAT.fullmatch(digits) and math.isfinite(number := float(digits)):
         return int(number) if number.is_integer() else number
     return text
 
 
 def tagged(text: str, tag: str) -> Scalar:
-    """Return the value of a tagged scalar; raises ValueError if it does not fit. Unknown tags give a string."""
+    """Return the value of a tagged scalar, or its text if the tag is unknown. Raise ValueError on a type mismatch."""
     name = tag.removeprefix(TAG)
     if name == "binary":
         return base64.b64decode(text.replace("\n", ""), validate=True).decode(errors="replace")
@@ -43,5 +43,5 @@ def tagged(text: str, tag: str) -> Scalar:
         return text
     value = unquoted(text)
     if type(value) not in _TYPES[name]:
-        raise ValueError(f"the value does not fit the tag !!{name}")
+        raise ValueError(f"the value is not valid for the tag !!{name}")
     return value

@@ -18,7 +18,7 @@ _MAX_RESTARTS = 20
 
 
 class _Chunks(io.BytesIO):
-    """Feeds the parser in go-yaml's portions, so that invalid bytes far below the first document go unnoticed here too."""
+    """A stream that uses go-yaml's read size, so that invalid bytes far past the first document are likewise ignored."""
 
     def read(self, _: int | None = -1, /) -> bytes:
         return super().read(_GO_BUFFER)
@@ -28,20 +28,22 @@ def json_events(text: str) -> Iterator[Any]:
     """Yield JSON as parser events. libyaml rejects some valid JSON, such as surrogate pairs."""
     json.loads(text)
     for match in _JSON_TOKEN.finditer(text):
-        piece = match[0]
+        lexeme = match[0]
         start, end = (yaml.Mark("", index, 0, 0, None, 0) for index in match.span())
-        if piece in "{[":
-            yield (yaml.MappingStartEvent if piece == "{" else yaml.SequenceStartEvent)(
+        if lexeme in "{[":
+            yield (yaml.MappingStartEvent if lexeme == "{" else yaml.SequenceStartEvent)(
                 None, None, True, start, end, True
             )
-        elif piece in "}]":
+        elif lexeme in "}]":
             yield yaml.CollectionEndEvent(start, end)
         else:
-            yield yaml.ScalarEvent(None, None, (False, True), json.loads(piece), start, end, '"')
+            yield yaml.ScalarEvent(None, None, (False, True), json.loads(lexeme), start, end, '"')
 
 
 def yaml_events(text: str) -> Iterator[Any]:
-    """Yield the events of ``text``; raises YAMLError also for two forms that only libyaml accepts."""
+    """Yield the parser events for ``text``. Raise YAMLError for invalid YAML, including two forms that only go-yaml
+    rejects.
+    """
     flow = [False]
     for event in _libyaml_events(text):
         if isinstance(event, yaml.CollectionStartEvent):
@@ -59,19 +61,24 @@ def _adjust_scalar(event: Any, text: str, *, in_flow: bool) -> None:
     if "/" in escapes:
         raise yaml.MarkedYAMLError(problem="unknown escape \\/", problem_mark=event.start_mark)
     if in_flow and not event.style and "?" in event.value:
-        raise yaml.MarkedYAMLError(problem="a ? inside brackets needs quotes", problem_mark=event.start_mark)
+        raise yaml.MarkedYAMLError(
+            problem="a value that contains ? must be quoted inside brackets or braces", problem_mark=event.start_mark
+        )
     if "'" in escapes:
         events = yaml.parse(_replace_apostrophes(source, "'"), Loader=_LOADER)
         event.value = next(parsed.value for parsed in events if isinstance(parsed, yaml.ScalarEvent))
 
 
 def _libyaml_events(text: str) -> Iterator[Any]:
-    """Parse ``text``. Only go-yaml accepts an escaped apostrophe, so restart with those of the failing string masked."""
-    done = 0
+    """Yield libyaml's events for ``text``, tolerating escaped apostrophes as go-yaml does.
+
+    libyaml rejects that escape, so it is masked in the failing string and parsing is restarted.
+    """
+    yielded = 0
     for restarts in itertools.count():
         try:
-            for event in itertools.islice(yaml.parse(_Chunks(hostfile.encode(text)), Loader=_LOADER), done, None):
-                done += 1
+            for event in itertools.islice(yaml.parse(_Chunks(hostfile.encode(text)), Loader=_LOADER), yielded, None):
+                yielded += 1
                 yield event
             return
         except yaml.scanner.ScannerError as err:

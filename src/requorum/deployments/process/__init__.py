@@ -1,1 +1,1 @@
-"""etcd as a plain process."""
+"""Support for etcd running as a plain process."""

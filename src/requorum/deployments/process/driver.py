@@ -1,9 +1,10 @@
-"""etcd as a plain process: ``etcd --config-file CONFIG``, started by hand or by any supervisor.
+"""The driver for a plain ``etcd --config-file CONFIG`` process, started manually or by any supervisor.
 
-The fence is the configuration file itself: it is set aside by rename, and a file that etcd refuses to start with takes
-its place, naming the run. Whoever starts etcd with that file, after a reboot too, is refused before it touches the
-data dir; :func:`prove_fence` tries. What runs with other flags altogether cannot be fenced, only seen: every step that
-moves data looks for a process on the files first.
+To fence the member, the config file is set aside and replaced with an invalid file that names the run. etcd then exits
+before it touches the data dir, even after a reboot. :func:`verify_fence` tests this.
+
+An etcd that is started without that config file cannot be fenced. Every step that moves data therefore first checks
+that no process is using the files.
 """
 
 from collections.abc import Mapping, Sequence
@@ -26,13 +27,13 @@ STARTS_AT_ONCE = False
 
 
 def find(host: Connection, named: NamedProcess) -> ProcessDeployment:
-    """A process is where the inventory says."""
+    """Return the deployment that the inventory specifies, with its current fence."""
     process = named.unseen
     return replace(process, fenced_by=fenced_by(host, process))
 
 
 def fenced_by(host: Connection, deployment: ProcessDeployment) -> str:
-    """The run that fences this member; empty when none does."""
+    """Return the run that has fenced the member, or an empty string."""
     return _fence_lines(host, deployment.config_file)[0]
 
 
@@ -47,12 +48,12 @@ def _fence_lines(host: Connection, config: Path) -> tuple[str, str]:
 
 
 def set_aside_path(deployment: ProcessDeployment, run: str) -> Path:
-    """Where a run keeps the member's own config file."""
+    """Return the path at which ``run`` keeps the member's original config file."""
     return files.aside(deployment.config_file, run)
 
 
 def own_config(host: Connection, deployment: ProcessDeployment) -> Path:
-    """The member's own config file: the one set aside while a fence stands."""
+    """Return the path of the member's real config file, which is the set-aside file while the member is fenced."""
     run, original = _fence_lines(host, deployment.config_file)
     if run:
         return Path(original)
@@ -61,63 +62,63 @@ def own_config(host: Connection, deployment: ProcessDeployment) -> Path:
 
 
 def read_config(host: Connection, deployment: ProcessDeployment) -> MemberConfig:
-    """The member's configuration; raises RequorumError when the file cannot be read or lacks what is needed."""
+    """Read the member's configuration. Raise RequorumError if the file is unreadable or incomplete."""
     path = own_config(host, deployment)
     try:
         raw = hostfile.read(host, path)
     except OSError as err:
         raise RequorumError(f"{path}: {err.strerror}") from err
     values = settings.from_yaml(raw, str(path))
-    if values.get("data-dir"):  # a supervisor may start it anywhere
+    if values.get("data-dir"):  # reject relative paths, because the working directory is unknown
         values = settings.in_folder(values, "", str(path))
     config = settings.member_config(values, str(path))
     return hazards.inspected(config, hazards.of_config_file(hostfile.decode(raw), str(path)))
 
 
 def prepare(_: Connection, __: ProcessDeployment) -> None:
-    """Its fence needs nothing ahead."""
+    """Do nothing, because fencing a plain process needs no preparation."""
 
 
 def fence(host: Connection, deployment: ProcessDeployment, run: str) -> None:
-    """Make etcd refuse to start with its config file. Done twice, it changes nothing the second time.
+    """Set the config file aside and replace it with one that etcd rejects. This is idempotent.
 
-    A fence of another run is taken over: the file that it keeps stays the member's own.
+    If another run has fenced the member, take over its fence and the config file that it set aside.
     """
-    by, original = _fence_lines(host, deployment.config_file)
-    if by == run:
+    holder, original = _fence_lines(host, deployment.config_file)
+    if holder == run:
         return
     aside = set_aside_path(deployment, run)
-    if by:
+    if holder:
         host.call(files.rename_durably, Path(original), aside)
     elif not host.call(files.there, aside):
         host.call(files.rename_durably, deployment.config_file, aside)
     text = (
         f"{FENCE_MARK}{run}: etcd must not start here now\n"
         f"{ORIGINAL_MARK}{aside}\n"
-        f"# `requorum resume {run}` goes on, `requorum rollback {run}` puts everything back.\n"
+        f"# Run `requorum resume {run}` to continue, or `requorum rollback {run}` to undo.\n"
         f"fenced-by-requorum\n"
     )
     host.call(files.write_durably, deployment.config_file, text.encode(), 0o644)
 
 
 def prove_fence(host: Connection, deployment: ProcessDeployment, etcd: Path, folders: Sequence[Path]) -> str:
-    """Try to start etcd as its supervisor would; raises RequorumError unless it refuses and touches nothing.
+    """Try to start etcd with the fenced config file, and return its error message.
 
-    Returns what etcd said.
+    Raise RequorumError if etcd does not fail or a process is using ``directories``.
     """
     try:
         host.call(commands.run, [etcd, "--config-file", deployment.config_file], seconds=FENCE_TRIAL_SECONDS, cwd="/")
     except commands.ExitedNonZero as err:
         reason = commands.last_line(err.detail)
     except commands.ProgramError as err:
-        raise RequorumError(f"the fence of {deployment.config_file} could not be proven: {err}") from err
+        raise RequorumError(f"cannot verify the fence in {deployment.config_file}: {err}") from err
     else:
-        raise RequorumError(f"the fence of {deployment.config_file} does not hold: etcd ended without an error")
+        raise RequorumError(f"the fence in {deployment.config_file} is not effective: etcd exited without an error")
     running = host.call(processes.holders_of, list(folders))
     if running:
         raise RequorumError(
-            f"the fence does not hold: {running[0].command!r} (pid {running[0].pid}) is on the member's files",
-            hint="something starts etcd with other flags than its config file: stop that first",
+            f"the fence is not effective: {running[0].command!r} (pid {running[0].pid}) is using the member's files",
+            hint="find and stop whatever starts etcd without its config file",
         )
     return reason
 
@@ -125,9 +126,9 @@ def prove_fence(host: Connection, deployment: ProcessDeployment, etcd: Path, fol
 def lift(
     host: Connection, deployment: ProcessDeployment, run: str, changes: Mapping[str, str], _: Mapping[str, str]
 ) -> None:
-    """Replace the fence by the member's own configuration with some values changed: the copy is edited, comments stay.
+    """Replace the fence with a copy of the original config file that has ``changes`` applied.
 
-    The original stays set aside for a rollback.
+    Comments are preserved, and the original stays set aside for a rollback.
     """
     aside = set_aside_path(deployment, run)
     raw = configfile.edited(hostfile.read(host, aside), changes, str(aside))
@@ -136,18 +137,17 @@ def lift(
 
 
 def amend(host: Connection, deployment: ProcessDeployment, run: str, changes: Mapping[str, str]) -> None:
-    """Change settings for the next start; originals stay set aside."""
+    """Change settings for the next start, keeping the original config file for a rollback."""
     host.call(files.keep_aside, deployment.config_file, run)
     lift(host, deployment, run, changes, {})
 
 
 def forget(_: Connection, __: ProcessDeployment) -> None:
-    """A process has no settings that are for its first start only."""
+    """Do nothing, because a plain process has no temporary settings."""
 
 
 def put_back(host: Connection, deployment: ProcessDeployment, run: str, holder: str = "") -> None:
-    """Put the member's own config file back exactly as it was, by rename; under the fence of a ``holder``, where one is
-    named."""
+    """Move the original config file back into place. If ``holder`` is given, fence the member again under that name."""
     host.call(files.remove_made, files.part_of(deployment.config_file))
     host.call(files.put_back, deployment.config_file, run)
     _unmark_log(host, deployment)
@@ -156,19 +156,19 @@ def put_back(host: Connection, deployment: ProcessDeployment, run: str, holder: 
 
 
 def stop(host: Connection, _: ProcessDeployment, folders: Sequence[Path]) -> tuple[int, ...]:
-    """Stop every etcd that has these files open and wait for its end. Returns the pids."""
+    """Stop every etcd process that uses ``directories``, wait for them to exit, and return their PIDs."""
     return host.call(processes.stop_holders, list(folders))
 
 
 def start(host: Connection, deployment: ProcessDeployment, etcd: Path) -> None:
-    """Start etcd, detached from this process, its output appended to its log file."""
+    """Start etcd as a detached process that appends its output to the log file."""
     argv = [str(etcd), "--config-file", deployment.config]
     _mark_log(host, deployment)
     host.call(processes.start_detached, argv, deployment.log_file)
 
 
 def fault_of_start(host: Connection, deployment: ProcessDeployment) -> str:
-    """Why it could not start, as far as that can be told before anything is moved."""
+    """Return a DNS problem that would prevent the member from starting, or an empty string."""
     return name_resolution.fault(host, read_config(host, deployment))
 
 
@@ -177,62 +177,65 @@ def _mark_of(deployment: ProcessDeployment) -> Path:
 
 
 def _mark_log(host: Connection, deployment: ProcessDeployment) -> None:
-    """Write down how long the log is before a start: what stands in it by then is of starts before."""
+    """Record the size of the server log before a start, so that output from earlier starts can be skipped."""
     size = host.call(files.size_if_there, deployment.log_file)
     host.call(files.write_durably, _mark_of(deployment), f"{size}\n".encode(), 0o644)
 
 
 def _unmark_log(host: Connection, deployment: ProcessDeployment) -> None:
-    """Remove the mark, and what a process that was killed had written of it."""
-    mark = _mark_of(deployment)
-    for path in (mark, files.part_of(mark)):
+    """Delete the file that records the server log's size, and any partial copy left by a killed process."""
+    offset_file = _mark_of(deployment)
+    for path in (offset_file, files.part_of(offset_file)):
         host.call(files.remove_made, path)
 
 
 def _since_start(host: Connection, deployment: ProcessDeployment) -> int:
-    """How many bytes were written to the log since it was marked; all, where it never was or has been begun anew."""
+    """Return the number of bytes written to the server log since the last start.
+
+    Return the full size if no offset was recorded or the log has been truncated.
+    """
     size = host.call(files.size_if_there, deployment.log_file)
     try:
-        before = int(host.call(files.read_file, _mark_of(deployment)))
+        offset = int(host.call(files.read_file, _mark_of(deployment)))
     except (OSError, ValueError):
         return size
-    return size - before if size >= before else size
+    return size - offset if size >= offset else size
 
 
 def dead(host: Connection, deployment: ProcessDeployment, folders: Sequence[Path]) -> str:
-    """Why a member that was started does not run any more, in its words since this start; empty while it does."""
+    """Return why the member stopped, based on its server log since the last start, or an empty string if it is running."""
     if host.call(processes.holders_of, list(folders)):
         return ""
     try:
-        whole = host.call(files.read_end, deployment.log_file, LOG_BYTES)
+        tail = host.call(files.read_end, deployment.log_file, LOG_BYTES)
     except OSError as err:
-        return f"its log {deployment.log} cannot be read: {err.strerror}"
-    new = _since_start(host, deployment)
-    words = whole[-new:].decode(errors="replace") if new else ""
-    if not words.strip():
-        return f"it has written nothing to its log since it was started ({deployment.log})"
-    lines = [line for line in words.splitlines() if '"level":"fatal"' in line or "panic" in line]
-    return f"{lines[-1][:400] if lines else commands.last_line(words)} ({deployment.log})"
+        return f"cannot read the server log {deployment.log}: {err.strerror}"
+    new_bytes = _since_start(host, deployment)
+    output = tail[-new_bytes:].decode(errors="replace") if new_bytes else ""
+    if not output.strip():
+        return f"etcd has written nothing to {deployment.log} since it was started"
+    lines = [line for line in output.splitlines() if '"level":"fatal"' in line or "panic" in line]
+    return f"{lines[-1][:400] if lines else commands.last_line(output)} ({deployment.log})"
 
 
 def remove_set_aside(host: Connection, deployment: ProcessDeployment, run: str) -> None:
-    """Remove what a run kept of the configuration."""
+    """Delete the config file that ``run`` set aside, and the recorded server log offset."""
     host.call(files.remove_made, set_aside_path(deployment, run))
     _unmark_log(host, deployment)
 
 
 def hindrance(_: Connection, __: ProcessDeployment) -> str:
-    """Nothing is known to keep a plain process from being started."""
+    """Return an empty string, because a plain process has no known supervisor to check."""
     return ""
 
 
 def own_log(host: Connection, deployment: ProcessDeployment, _: int) -> dict[str, str]:
-    """The end of what its etcd wrote."""
+    """Return the end of the server log, keyed by file name."""
     if not host.call(files.there, deployment.log_file):
         return {}
     return {"etcd.log": host.call(files.read_end, deployment.log_file, OWN_LOG_BYTES).decode(errors="replace")}
 
 
 def copy_out(_: Connection, __: ProcessDeployment, ___: Sequence[str], ____: Path) -> tuple[str, ...]:
-    """It runs in no image."""
+    """Return no binaries, because a plain process has no container image."""
     return ()

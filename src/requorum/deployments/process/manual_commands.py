@@ -1,4 +1,4 @@
-"""What a person would type for a plain process. Pure."""
+"""Runbook commands for etcd running as a plain process."""
 
 from collections.abc import Mapping
 
@@ -9,15 +9,14 @@ from requorum.shellwords import BACKGROUND, INTO, Line, Syntax, comment, line, l
 
 
 def fence_at(deployment: ProcessDeployment) -> str:
-    """The file that keeps etcd from starting: in the place of its own."""
+    """Return the path of the config file, which the fence replaces."""
     return deployment.config
 
 
 def fence(deployment: ProcessDeployment, run: str) -> tuple[Line, ...]:
     config = deployment.config
-    locale = (
-        () if config.isascii() else ("env", "LC_ALL=C.UTF-8")
-    )  # in the C locale, pkill sees "?" for other characters
+    # In the C locale, pkill sees non-ASCII characters as "?".
+    locale = () if config.isascii() else ("env", "LC_ALL=C.UTF-8")
     return (
         line("mv", "-n", config, files.aside(deployment.config_file, run)),
         line("echo", "fenced-by-requorum", INTO, config),
@@ -32,7 +31,7 @@ def lift(
     config = deployment.config
     return (
         line("cp", files.aside(deployment.config_file, run), config),
-        *(comment(f"in {config}: {key}: {value}") for key, value in changes.items()),
+        *(comment(f"in {config}, set {key}: {value}") for key, value in changes.items()),
     )
 
 

@@ -1,4 +1,4 @@
-"""A plain etcd process: as an inventory names it, and as it is found."""
+"""The types that describe a plain etcd process."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from typing import ClassVar, Literal
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class NamedProcess:
-    """etcd started as ``etcd --config-file CONFIG``, its output in ``log``."""
+    """The inventory spec of a process that runs ``etcd --config-file CONFIG`` and writes its output to ``log``."""
 
     config: str
     log: str
@@ -34,8 +34,11 @@ class NamedProcess:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ProcessDeployment:
-    """etcd as a plain process, started as ``etcd --config-file CONFIG``. ``log`` is where its output goes, ``fenced_by`` the
-    run that had fenced it when it was found."""
+    """An etcd member that runs as a plain ``etcd --config-file CONFIG`` process.
+
+    - ``log``: the file that receives etcd's output
+    - ``fenced_by``: the run that had fenced the member at the time of discovery
+    """
 
     config: str
     log: str
@@ -61,7 +64,7 @@ class ProcessDeployment:
         return ("file", self.log) if self.log else ()
 
     def upgrade(self, _: str, __: str) -> str:
-        return ""  # it is started by hand, with the programs of --etcd-dir
+        return ""  # --etcd-dir selects the binary
 
     @property
     def named(self) -> NamedProcess:
@@ -69,16 +72,16 @@ class ProcessDeployment:
 
     @property
     def config_file(self) -> Path:
-        """The config file."""
+        """The path of etcd's config file."""
         return Path(self.config)
 
     @property
     def log_file(self) -> Path:
-        """The log file."""
+        """The path of the server log."""
         return Path(self.log)
 
 
-def _path(written: object, folder: Path, key: str) -> Path:
-    if not isinstance(written, str) or not written or "\0" in written:
+def _path(value: object, directory: Path, key: str) -> Path:
+    if not isinstance(value, str) or not value or "\0" in value:
         raise ValueError(f"{key} must be a path")
-    return folder / Path(written).expanduser()
+    return directory / Path(value).expanduser()

@@ -1,1 +1,1 @@
-"""etcd as a static pod."""
+"""Support for etcd running as a static pod."""

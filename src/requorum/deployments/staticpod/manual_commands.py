@@ -1,4 +1,4 @@
-"""What a person would type for a static pod. Pure."""
+"""Runbook commands for etcd running as a static pod."""
 
 from collections.abc import Mapping
 from pathlib import Path
@@ -12,8 +12,8 @@ CTR = ("ctr", "-n", "k8s.io")
 
 
 def fence_at(deployment: StaticPodDeployment) -> str:
-    """Where its fence is looked for."""
-    return f"{deployment.manifest} is out of kubelet's folder"
+    """Describe the manifest whose removal fences the pod."""
+    return f"the manifest {deployment.manifest}"
 
 
 def fence(deployment: StaticPodDeployment, run: str) -> tuple[Line, ...]:
@@ -29,7 +29,7 @@ def fence(deployment: StaticPodDeployment, run: str) -> tuple[Line, ...]:
             *CTR,
             "tasks",
             "list",
-            note=f"until no etcd is left ({deployment.pod})",
+            note=f"repeat until etcd has stopped (pod {deployment.pod})",
         ),
     )
 
@@ -37,17 +37,17 @@ def fence(deployment: StaticPodDeployment, run: str) -> tuple[Line, ...]:
 def lift(
     deployment: StaticPodDeployment, run: str, changes: Mapping[str, str], _: Mapping[str, str], __: MemberConfig
 ) -> tuple[Line, ...]:
-    """Changed where it is parked, then given to kubelet."""
+    """Return the commands that edit a copy of the fenced manifest and move it into the manifest directory."""
     manifest = Path(deployment.manifest)
-    kept, changed = (
+    original, changed = (
         parked_manifests.kept_path(manifest, run),
         parked_manifests.folder_of(manifest.parent) / manifest.name,
     )
     return (
-        line("mv", parked_manifests.fenced_path(manifest, run), kept),
-        line("cp", "-a", kept, changed),
-        *(comment(f"in {changed}, under command: --{key}={value}") for key, value in changes.items()),
-        line("mv", changed, manifest, note="not before the data is in place"),
+        line("mv", parked_manifests.fenced_path(manifest, run), original),
+        line("cp", "-a", original, changed),
+        *(comment(f"in {changed}, set --{key}={value} in the container's command") for key, value in changes.items()),
+        line("mv", changed, manifest, note="only after the data is in place"),
     )
 
 

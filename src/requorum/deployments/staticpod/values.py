@@ -1,4 +1,4 @@
-"""Static pods: etcd's as an inventory names it and as it is found, and those of the control plane."""
+"""The types that describe the static pods of etcd and the control plane."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from requorum.etcd.versions import of_image
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class NamedPod:
-    """The pod by its ``manifest``; empty where that lies in kubelet's own folder."""
+    """The inventory spec of a static pod. If ``manifest`` is empty, kubelet's manifest directory is searched."""
 
     manifest: str = ""
 
@@ -24,7 +24,7 @@ class NamedPod:
     def read(cls, written: Mapping[str, object], _: Path) -> NamedPod:
         manifest = str(written.get("manifest") or "")
         if manifest and not manifest.startswith("/"):
-            raise ValueError("manifest must be a whole path")
+            raise ValueError("manifest must be an absolute path")
         return cls(manifest=manifest)
 
     def as_written(self) -> dict[str, str]:
@@ -33,13 +33,15 @@ class NamedPod:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class StaticPodDeployment:
-    """etcd as a static pod that kubelet runs.
+    """An etcd member that kubelet runs as a static pod.
 
-    ``manifests`` are the files in kubelet's folder that run it, the member's own first; copies that were left there are
-    run, too. ``pod``, ``namespace`` and ``container`` are its names in the runtime, whose ``socket`` kubelet talks to.
-    ``wanted``: kubelet ran, or was to run at
-    boot, before anybody fenced it. ``fenced_by`` is the run that had fenced it when it was found. ``node`` is the name that
-    kubelet has, ``node_ip`` the address that it was given, if any. ``logs`` is its podLogsDir, empty for the default.
+    - ``manifests``: the member's manifest, followed by any stray copies, which kubelet also runs
+    - ``pod``, ``namespace``, ``container``: the names in the container runtime
+    - ``socket``: the container runtime's socket
+    - ``wanted``: whether kubelet was running, or enabled at boot, before it was fenced
+    - ``fenced_by``: the run that had fenced the member at the time of discovery
+    - ``node``, ``node_ip``: kubelet's node name and its configured address, if any
+    - ``logs``: kubelet's podLogsDir; empty for the default
     """
 
     manifests: tuple[str, ...] = ()
@@ -74,7 +76,7 @@ class StaticPodDeployment:
         return "" if "containerd" in self.socket else self.socket
 
     def upgrade(self, version: str, host: str) -> str:
-        return f"name an image of etcd {version} in {self.manifest} on {host}"
+        return f"change the image in {self.manifest} on {host} to etcd {version}"
 
     @property
     def named(self) -> NamedPod:
@@ -82,20 +84,25 @@ class StaticPodDeployment:
 
     @property
     def manifest(self) -> str:
-        """The member's own manifest, where it lies when nobody has fenced it."""
+        """The path of the member's manifest when it is not fenced."""
         return self.manifests[0] if self.manifests else ""
 
     @property
     def version(self) -> str:
-        """etcd's version by the tag of its image; empty where that does not tell."""
+        """The etcd version according to the image tag, or an empty string if the tag has none."""
         return of_image(self.image)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ControlPod:
-    """A static pod of the control plane: its manifest where it lies when nobody has fenced it, the ``program`` in it, and
-    its names in the runtime, whose ``socket`` kubelet talks to. ``fences`` are the runs that keep it out of kubelet's folder,
-    ``fenced_by`` the first of them."""
+    """A static pod of the Kubernetes control plane.
+
+    - ``manifest``: the path of the manifest when it is not fenced
+    - ``program``: the component, such as ``kube-apiserver``
+    - ``pod``, ``namespace``: the names in the container runtime
+    - ``socket``: the container runtime's socket
+    - ``fences``: all runs that have fenced the pod; ``fenced_by`` is one of them
+    """
 
     manifest: str
     program: str

@@ -1,1 +1,1 @@
-"""etcd as a systemd unit."""
+"""Support for etcd running as a systemd unit."""

@@ -1,7 +1,7 @@
-"""etcd as a systemd unit, as Kubespray installs it: an env file, flags in ExecStart, a config file, drop-ins.
+"""The driver for etcd running as a systemd unit, as installed by Kubespray.
 
-The fence is a drop-in (:mod:`requorum.hosts.system.systemd`). What must change before the first start is changed where it is
-said: in the env file that sets it, in the config file, or, for flags of ExecStart, in a drop-in of requorum's own.
+The fence is a drop-in (see :mod:`requorum.hosts.system.systemd`). Settings from an env file or config file are changed
+in that file. Flags in ExecStart are overridden in a separate drop-in that requorum owns.
 """
 
 from collections.abc import Mapping, Sequence
@@ -21,59 +21,65 @@ STARTS_AT_ONCE = False
 
 
 def find(host: Connection, named: NamedUnit) -> SystemdDeployment | None:
-    """The unit as systemd on that host knows it; None when it is not installed. Where it is not understood, ``odd`` says
-    why."""
+    """Discover the deployment of a systemd unit. Return None if the unit is not installed.
+
+    If the unit's setup is not supported, the result's ``odd`` field gives the reason.
+    """
     (unit,) = host.call(systemd.show, [named.unit])
     return unitsettings.as_found(host, unit) if unit.there else None
 
 
 def read_config(host: Connection, deployment: SystemdDeployment) -> MemberConfig:
-    """The member's configuration; raises RequorumError when it cannot be read, is not understood or lacks what is needed."""
+    """Read the member's configuration. Raise RequorumError if it is unreadable, unsupported or incomplete."""
     return unitsettings.read_config(host, deployment)
 
 
 def fenced_by(host: Connection, deployment: SystemdDeployment) -> str:
-    """The run that fences this member; empty when none does."""
+    """Return the run that has fenced the member, or an empty string."""
     return host.call(systemd.fenced_by, deployment.unit)
 
 
 def prepare(host: Connection, deployment: SystemdDeployment) -> None:
-    """Let the next ``daemon-reload`` be the one for its fence, too; :func:`forget` takes that back."""
+    """Install the fence's start condition early, so that fencing needs no ``daemon-reload`` of its own.
+
+    :func:`clear_temporary_settings` undoes this.
+    """
     host.call(systemd.prepare, deployment.unit)
 
 
 def fence(host: Connection, deployment: SystemdDeployment, run: str) -> None:
-    """Keep systemd from starting the unit, and stop it. A fence of another run is taken over."""
+    """Stop the unit and prevent systemd from starting it, taking over any other run's fence."""
     host.call(systemd.fence, [deployment.unit], run)
 
 
 def prove_fence(host: Connection, deployment: SystemdDeployment, _: Path, folders: Sequence[Path]) -> str:
-    """Try to start the unit; raises RequorumError unless systemd refuses and nothing is on the files."""
-    proof = host.call(systemd.prove_fence, deployment.unit)
+    """Try to start the fenced unit. Raise RequorumError if it starts or a process is using ``directories``."""
+    state = host.call(systemd.prove_fence, deployment.unit)
     running = host.call(processes.holders_of, list(folders))
     if running:
         raise RequorumError(
-            f"the fence does not hold: {running[0].command!r} (pid {running[0].pid}) is on the member's files",
-            hint=f"something else than {deployment.unit} starts etcd: stop that first",
+            f"the fence is not effective: {running[0].command!r} (pid {running[0].pid}) is using the member's files",
+            hint=f"find and stop whatever starts etcd outside {deployment.unit}",
         )
-    return proof
+    return state
 
 
 def lift(
-    host: Connection, deployment: SystemdDeployment, run: str, changes: Mapping[str, str], for_now: Mapping[str, str]
+    host: Connection, deployment: SystemdDeployment, run: str, changes: Mapping[str, str], temporary: Mapping[str, str]
 ) -> None:
-    """Make the changes where the settings stand, and take the fence away; originals stay set aside for a rollback.
+    """Apply ``changes`` to the configuration and lift the fence, keeping the original files for a rollback.
 
-    Settings ``for_now`` hold until :func:`forget` or the next boot, where the unit is configured by variables.
+    The ``temporary`` settings last until :func:`clear_temporary_settings` or the next boot. They are passed as
+    environment variables, so they cannot override a flag or a config file.
     """
     amend(host, deployment, run, changes)
     flags = settings.from_flags(unitsettings.understood(host, deployment).command.argv)
-    lines = [f"{settings.variable_of(name)}={value}\n" for name, value in for_now.items() if name not in flags]
+    lines = [f"{settings.variable_of(name)}={value}\n" for name, value in temporary.items() if name not in flags]
     host.call(systemd.release, [deployment.unit], "" if deployment.config else "".join(lines))
 
 
 def amend(host: Connection, deployment: SystemdDeployment, run: str, changes: Mapping[str, str]) -> None:
-    """Change settings for the next start; originals stay set aside."""
+    """Change settings for the next start, keeping the original files for a rollback."""
     if changes and deployment.config:
         hostfile.rewrite(host, deployment.config, run, lambda raw: configfile.edited(raw, changes, deployment.config))
     elif changes:
@@ -81,29 +87,28 @@ def amend(host: Connection, deployment: SystemdDeployment, run: str, changes: Ma
 
 
 def forget(host: Connection, deployment: SystemdDeployment) -> None:
-    """Forget the settings that were for the first start only."""
+    """Remove the settings that applied only to the first start, and undo :func:`prepare_fence`."""
     host.call(systemd.forget, deployment.unit)
 
 
 def _change(host: Connection, deployment: SystemdDeployment, run: str, changes: Mapping[str, str]) -> None:
-    """Set flags where etcd gets them from: in ExecStart, in a variable that stands for several words there, or as variables
-    of etcd's own."""
-    started = unitsettings.understood(host, deployment)
-    own = started.command
-    flags = settings.from_flags(own.argv)
+    """Change each setting at its source: an ExecStart flag, a variable that expands to flags, or an ETCD_* variable."""
+    invocation = unitsettings.understood(host, deployment)
+    etcd_command = invocation.command
+    flags = settings.from_flags(etcd_command.argv)
     by_flag = {name: value for name, value in changes.items() if name in flags}
-    fixed = {
+    inline = {
         settings.variable_of(name): value
         for name, value in changes.items()
-        if name not in flags and settings.variable_of(name) in own.environment
+        if name not in flags and settings.variable_of(name) in etcd_command.environment
     }
     by_variable = {
         variable: value
         for name, value in changes.items()
-        if name not in flags and (variable := settings.variable_of(name)) not in fixed
+        if name not in flags and (variable := settings.variable_of(name)) not in inline
     }
-    in_words, by_flag = _by_words(deployment, started, by_flag)
-    by_variable.update(in_words)
+    flag_variables, by_flag = _by_words(deployment, invocation, by_flag)
+    by_variable.update(flag_variables)
     lines = [f"# requorum run {run}", "[Service]"]
     if by_variable and (path := _env_file_with(host, deployment, set(by_variable))):
         hostfile.rewrite(
@@ -113,38 +118,45 @@ def _change(host: Connection, deployment: SystemdDeployment, run: str, changes: 
         lines += [
             f"Environment={exec_line.quoted(f'{name}={value}', literal=False)}" for name, value in by_variable.items()
         ]
-    if by_flag or fixed:
-        plain = not own.wrapped and deployment.expands and set(by_flag) <= set(settings.from_flags(deployment.argv))
+    if by_flag or inline:
+        keep_variables = (
+            not etcd_command.wrapped
+            and deployment.expands
+            and set(by_flag) <= set(settings.from_flags(deployment.argv))
+        )
         words = (
             settings.with_flags(deployment.argv, by_flag)
-            if plain
-            else own.with_argv(settings.with_flags(own.argv, by_flag), fixed)
+            if keep_variables
+            else etcd_command.with_argv(settings.with_flags(etcd_command.argv, by_flag), inline)
         )
-        lines += ["ExecStart=", f"ExecStart={deployment.prefix}{exec_line.joined(words, literal=not plain)}"]
+        lines += ["ExecStart=", f"ExecStart={deployment.prefix}{exec_line.joined(words, literal=not keep_variables)}"]
     if len(lines) > 2:
         host.call(files.keep_aside, settings_path(deployment), run)
         host.call(systemd.settle, deployment.unit, "\n".join(lines) + "\n")
 
 
 def _by_words(
-    deployment: SystemdDeployment, started: Started, changes: Mapping[str, str]
+    deployment: SystemdDeployment, invocation: Started, changes: Mapping[str, str]
 ) -> tuple[dict[str, str], dict[str, str]]:
-    """The new values of variables that are split into words and hold flags that change, and the changes that are left."""
+    """Apply ``changes`` to variables such as ``$ETCD_OPTS`` that expand to flags in ExecStart.
+
+    Return the new values of those variables, and the changes that remain to be applied.
+    """
     variables: dict[str, str] = {}
-    left = dict(changes)
-    for word in deployment.argv if deployment.expands and not started.command.wrapped else ():
-        if not exec_line.is_alone(word) or started.places.get(word[1:]) is None:
+    remaining = dict(changes)
+    for word in deployment.argv if deployment.expands and not invocation.command.wrapped else ():
+        if not exec_line.is_alone(word) or invocation.places.get(word[1:]) is None:
             continue
-        words = ["", *exec_line.expanded([word], started.variables)]
-        here = {name: value for name, value in changes.items() if name in settings.from_flags(words)}
-        if here:
-            variables[word[1:]] = exec_line.joined_value(settings.with_flags(words, here)[1:])
-            left = {name: value for name, value in left.items() if name not in here}
-    return variables, left
+        words = ["", *exec_line.expanded([word], invocation.variables)]
+        matching = {name: value for name, value in changes.items() if name in settings.from_flags(words)}
+        if matching:
+            variables[word[1:]] = exec_line.joined_value(settings.with_flags(words, matching)[1:])
+            remaining = {name: value for name, value in remaining.items() if name not in matching}
+    return variables, remaining
 
 
 def _env_file_with(host: Connection, deployment: SystemdDeployment, names: set[str]) -> Path | None:
-    """The env file that sets these variables: the last one that sets any of them, else the last one that is there."""
+    """Return the last env file that sets any of ``names``, falling back to the last usable env file, or None."""
     parsed = []
     for path in (Path(file.lstrip("-")) for file in reversed(deployment.env_files)):
         if systemd.is_for_now(path):
@@ -157,18 +169,18 @@ def _env_file_with(host: Connection, deployment: SystemdDeployment, names: set[s
 
 
 def settings_path(deployment: SystemdDeployment) -> Path:
-    """The drop-in with settings of requorum's own."""
+    """Return the path of the drop-in that holds requorum's setting overrides."""
     return systemd.folder_of(deployment.unit) / systemd.SETTINGS
 
 
 def _changed(deployment: SystemdDeployment) -> list[Path]:
-    """Every file that a run may have changed."""
-    named = [*deployment.env_files, *([deployment.config] if deployment.config else [])]
-    return [Path(path.lstrip("-")) for path in named]
+    """Return the unit's env files and config file, any of which a run may have changed."""
+    paths = [*deployment.env_files, *([deployment.config] if deployment.config else [])]
+    return [Path(path.lstrip("-")) for path in paths]
 
 
 def put_back(host: Connection, deployment: SystemdDeployment, run: str, holder: str = "") -> None:
-    """Put the configuration back exactly as it was, and take the fence away, or give it to a ``holder``; starts nothing."""
+    """Restore the original configuration, then lift the fence or transfer it to ``holder``. Do not start the unit."""
     for path in _changed(deployment):
         host.call(files.put_back, path, run)
     drop_in = settings_path(deployment)
@@ -184,38 +196,40 @@ def put_back(host: Connection, deployment: SystemdDeployment, run: str, holder: 
 
 
 def stop(host: Connection, deployment: SystemdDeployment, folders: Sequence[Path]) -> tuple[int, ...]:
-    """Stop the unit, and any other etcd on these files. Returns the pids of those."""
+    """Stop the unit, then stop any other etcd that uses ``directories`` and return those PIDs."""
     host.call(systemd.stop, deployment.unit)
     return host.call(processes.stop_holders, list(folders))
 
 
 def start(host: Connection, deployment: SystemdDeployment, _: Path) -> None:
-    """Start the unit; a Type=notify one is up with its quorum, so nothing is waited for."""
+    """Start the unit without waiting, because a Type=notify unit becomes active only once the cluster has quorum."""
     host.call(systemd.mark, deployment.unit)
     host.call(systemd.start, [deployment.unit], wait=False)
 
 
 def fault_of_start(host: Connection, deployment: SystemdDeployment) -> str:
-    """Why it could not start, as far as that can be told before anything is moved: its names, and its own flags."""
+    """Return a DNS or flag problem that would prevent the member from starting, or an empty string."""
     return name_resolution.fault(host, read_config(host, deployment)) or _fault_of_flags(host, deployment)
 
 
 def _fault_of_flags(host: Connection, deployment: SystemdDeployment) -> str:
-    """What etcd says against its flags. With ``--version`` before them it reads them all, prints its version and ends: it
-    starts nothing, and looks at no variable and no file."""
+    """Return etcd's error if it rejects the configured flags, or an empty string.
+
+    With ``--version``, etcd parses all its flags and exits without starting a server or reading any variable or file.
+    """
     argv = unitsettings.understood(host, deployment).command.argv
     flags = [flag for flag in settings.flags_of(argv) if flag.name != "version"]
     words = [word for flag in flags for word in argv[flag.at : flag.at + flag.count]]
     try:
         host.call(commands.run, [argv[0], "--version", *words], seconds=FLAGS_SECONDS, cwd="/")
     except commands.ProgramError as err:
-        fault = next((line for line in err.detail.splitlines() if line.strip()), "") or str(err)
-        return f"{argv[0]} does not take its flags: {fault[:300]} ({deployment.exec_at})"
+        error = next((line for line in err.detail.splitlines() if line.strip()), "") or str(err)
+        return f"{argv[0]} failed with the flags from {deployment.exec_at}: {error[:300]}"
     return ""
 
 
 def dead(host: Connection, deployment: SystemdDeployment, _: Sequence[Path]) -> str:
-    """Why a member that was started does not run any more; empty while it does."""
+    """Return why the member stopped after being started, or an empty string if it is running."""
     (unit,) = host.call(systemd.show, [deployment.unit])
     if unit.main_pid:
         return ""
@@ -223,21 +237,21 @@ def dead(host: Connection, deployment: SystemdDeployment, _: Sequence[Path]) -> 
 
 
 def remove_set_aside(host: Connection, deployment: SystemdDeployment, run: str) -> None:
-    """Remove what a run kept of the configuration."""
+    """Delete the configuration files that ``run`` set aside."""
     for path in [*_changed(deployment), settings_path(deployment)]:
         host.call(files.remove_made, files.aside(path, run))
 
 
 def hindrance(_: Connection, __: SystemdDeployment) -> str:
-    """What keeps a unit from running is in its journal."""
+    """Return an empty string, because systemd reports a unit's problems in its own journal."""
     return ""
 
 
 def own_log(host: Connection, deployment: SystemdDeployment, lines: int) -> dict[str, str]:
-    """The end of the unit's journal."""
+    """Return the last lines of the unit's systemd journal."""
     return {"etcd.log": host.call(systemd.log, deployment.unit, lines)}
 
 
 def copy_out(_: Connection, __: SystemdDeployment, ___: Sequence[str], ____: Path) -> tuple[str, ...]:
-    """It runs in no image."""
+    """Return no binaries, because the unit has no container image."""
     return ()

@@ -1,8 +1,10 @@
-"""Words of a unit's command line as systemd reads them: quotes, escapes, variables; and written so that it reads the same.
+"""Split, expand and quote command lines as systemd does.
 
-The rules are systemd's own (extract-word.c, env-util.c; systemd.service(5), "Command lines"): quotes may begin anywhere in
-a word, a backslash counts within either kind of quotes, a word that is ``$NAME`` alone stands for any number of words,
-``${NAME}`` within a word for its value as it is, and ``$NAME`` within a word for nothing but itself.
+The rules come from extract-word.c, env-util.c and "Command lines" in systemd.service(5):
+
+- A quote may start anywhere in a word, and backslash escapes work inside both kinds of quotes.
+- ``$NAME`` as a whole word expands to zero or more words. Inside a word, it is not expanded.
+- ``${NAME}`` expands to the exact value, without word splitting.
 """
 
 import re
@@ -20,9 +22,11 @@ _DIGITS = {"x": (2, 16), "u": (4, 16), "U": (8, 16)}
 
 
 def split(text: str, *, escapes: bool, keep_unknown: bool = False) -> list[str]:
-    """A text in words, without their quotes. With ``escapes``, as a line of a unit's file: C's escapes are read, and a
-    quote that is not closed raises ValueError; without, as the value of a variable, in which neither is so. With
-    ``keep_unknown``, as in ExecStart, an unknown escape stays as it is written."""
+    """Split ``text`` into words and remove their quotes.
+
+    Set ``escapes`` for a line of a unit file, in which C escapes are decoded and an unclosed quote raises ValueError.
+    Clear it for the value of a variable. With ``keep_unknown``, unknown escapes are left unchanged, as in ExecStart.
+    """
     words: list[str] = []
     position = 0
     while True:
@@ -35,21 +39,21 @@ def split(text: str, *, escapes: bool, keep_unknown: bool = False) -> list[str]:
 
 
 def _word(text: str, position: int, escapes: bool, keep_unknown: bool) -> tuple[str, int]:
-    out, quote = "", ""
+    word, quote = "", ""
     while position < len(text):
         char = text[position]
         if char == "\\":
             if position + 1 >= len(text):
                 if escapes:
-                    raise ValueError("a backslash at the end")
-                return out, position + 1
+                    raise ValueError("trailing backslash")
+                return word, position + 1
             try:
                 piece, position = _escaped(text, position + 1) if escapes else (text[position + 1], position + 2)
             except ValueError:
                 if not keep_unknown:
                     raise
                 piece, position = text[position : position + 2], position + 2
-            out += piece
+            word += piece
             continue
         if quote and char == quote:
             quote = ""
@@ -58,53 +62,53 @@ def _word(text: str, position: int, escapes: bool, keep_unknown: bool) -> tuple[
         elif not quote and char in _SPACE:
             break
         else:
-            out += char
+            word += char
         position += 1
     if quote and escapes:
-        raise ValueError("a quote that is not closed")
-    return out, position
+        raise ValueError("unclosed quote")
+    return word, position
 
 
 def _escaped(text: str, position: int) -> tuple[str, int]:
-    """What stands behind a backslash, and where it ends; raises ValueError for what systemd does not know."""
+    """Decode the escape sequence at ``position`` and return it with its end offset. Raise ValueError if it is invalid."""
     char = text[position]
     if char in _ESCAPES:
         return _ESCAPES[char], position + 1
     count, base = _DIGITS.get(char, (3, 8))
-    begin = position + 1 if char in _DIGITS else position
-    digits = text[begin : begin + count]
+    start = position + 1 if char in _DIGITS else position
+    digits = text[start : start + count]
     if len(digits) != count or not digits.isalnum():
-        raise ValueError(f"\\{char} is cut short")
+        raise ValueError(f"escape sequence \\{char} is incomplete")
     code = int(digits, base)
     if not 0 < code <= sys.maxunicode:
-        raise ValueError(f"\\{char} is out of range")
-    return chr(code) if char in "uU" else hostfile.decode(bytes([code])), begin + count
+        raise ValueError(f"escape sequence \\{char} is out of range")
+    return chr(code) if char in "uU" else hostfile.decode(bytes([code])), start + count
 
 
 def filled(word: str, environment: Mapping[str, str]) -> str:
-    """A word in which ``${NAME}`` stands for its value (nothing, where there is none) and ``$$`` for a dollar."""
+    """Expand ``${NAME}`` and ``$$`` in a word. An undefined variable expands to an empty string."""
     return _BRACED.sub(lambda match: environment.get(match.group(1), "") if match.group(1) else "$", word)
 
 
 def is_alone(word: str) -> bool:
-    """Whether a word is a variable that stands for any number of words."""
+    """Return whether a word has the form ``$NAME``, which systemd expands to zero or more words."""
     return word.startswith("$") and word[1:2] not in ("{", "$")
 
 
 def expanded(words: Sequence[str], environment: Mapping[str, str]) -> list[str]:
-    """A command line as the program gets it."""
-    found: list[str] = []
+    """Expand the variables in a command line, and return the arguments that the program receives."""
+    argv: list[str] = []
     for word in words:
         if is_alone(word):
             name = word[1:]
-            found += split(environment.get(name, "") if _NAME.fullmatch(name) else "", escapes=False)
+            argv += split(environment.get(name, "") if _NAME.fullmatch(name) else "", escapes=False)
         else:
-            found.append(filled(word, environment))
-    return found
+            argv.append(filled(word, environment))
+    return argv
 
 
 def quoted(word: str, *, literal: bool = True) -> str:
-    """A word as a unit's file may have it; with ``literal`` its dollars stand for themselves."""
+    """Quote a word for a unit file. With ``literal``, also escape dollar signs to prevent expansion."""
     text = word.replace("$", "$$") if literal else word
     if _PLAIN.fullmatch(text.replace("$", "")) or (text and not text.strip("$")):
         return text
@@ -115,12 +119,12 @@ def quoted(word: str, *, literal: bool = True) -> str:
 
 
 def joined(words: Sequence[str], *, literal: bool = True) -> str:
-    """A command line as a unit's file may have it."""
+    """Quote and join words into a command line for a unit file."""
     return " ".join(quoted(word, literal=literal) for word in words)
 
 
 def joined_value(words: Sequence[str]) -> str:
-    """Words as the value of a variable that stands for them."""
+    """Join words into a variable value that systemd splits back into the same words."""
     return " ".join(
         word if _PLAIN.fullmatch(word) else '"' + word.replace("\\", "\\\\").replace('"', '\\"') + '"' for word in words
     )

@@ -1,4 +1,4 @@
-"""What a person would type for a systemd unit. Pure."""
+"""Runbook commands for etcd running as a systemd unit."""
 
 from collections.abc import Mapping
 from pathlib import Path
@@ -12,17 +12,17 @@ RELOAD = ("systemctl", "daemon-reload")
 
 
 def systemctl(verb: str, *units: str) -> list[str]:
-    """Return the argv that applies a verb to units."""
+    """Return the argv for ``systemctl VERB UNIT...``."""
     return ["systemctl", verb, *operands(*units)]
 
 
 def fence_at(deployment: SystemdDeployment) -> str:
-    """The drop-in that keeps systemd from starting it."""
+    """Return the path of the drop-in that prevents the member's unit from starting."""
     return drop_in(deployment.unit)
 
 
 def drop_in(unit: str, run: str = "") -> str:
-    """The fence of a member's unit; a run's own, of a unit that other clusters on the host need as well."""
+    """Return the path of a unit's fence drop-in. Pass ``run`` for a unit that several clusters on the host share."""
     return f"/etc/systemd/system/{unit}.d/90-requorum-fence{f'-{run}' if run else ''}.conf"
 
 
@@ -32,7 +32,7 @@ def fence(deployment: SystemdDeployment, _: str) -> tuple[Line, ...]:
         line("mkdir", "-p", Path(path).parent),
         line("printf", r"[Unit]\nConditionPathExists=!%s\n", path, INTO, path),
         line(*RELOAD, THEN, *systemctl("stop", unit)),
-        line(*systemctl("start", unit), THEN, *systemctl("is-active", unit), note="must say inactive"),
+        line(*systemctl("start", unit), THEN, *systemctl("is-active", unit), note="must print inactive"),
     )
 
 
@@ -40,22 +40,26 @@ def lift(
     deployment: SystemdDeployment,
     run: str,
     changes: Mapping[str, str],
-    for_now: Mapping[str, str],
+    temporary: Mapping[str, str],
     config: MemberConfig,
 ) -> tuple[Line, ...]:
-    """Where each setting stands: in the config file, in the env file, or in a flag of the unit."""
+    """Return the commands that change the settings in the config file, env file or unit, and then lift the fence."""
     if deployment.config:
         file = deployment.config
         lines = [line("cp", "-a", file, files.aside(Path(file), run))]
-        lines += [comment(f"in {file}: {key}: {value}") for key, value in changes.items()]
+        lines += [comment(f"in {file}, set {key}: {value}") for key, value in changes.items()]
     else:
-        where = deployment.env_files[-1] if deployment.env_files else f"a drop-in of {deployment.unit}"
+        location = deployment.env_files[-1] if deployment.env_files else f"a drop-in for {deployment.unit}"
         flags = {setting.name: setting.where for setting in config.settings if setting.by == "flag"}
         by_variable = {key: value for key, value in changes.items() if key not in flags}
-        lines = [line("cp", "-a", where, files.aside(Path(where), run))] if by_variable and deployment.env_files else []
-        lines += [comment(f"in {where}: {_variable(key)}={value}") for key, value in by_variable.items()]
-        lines += [comment(f"in {flags[key]}: --{key}={value}") for key, value in changes.items() if key in flags]
-    lines += [comment(f"for the first start only: {_variable(key)}={value}") for key, value in for_now.items()]
+        lines = (
+            [line("cp", "-a", location, files.aside(Path(location), run))]
+            if by_variable and deployment.env_files
+            else []
+        )
+        lines += [comment(f"in {location}, set {_variable(key)}={value}") for key, value in by_variable.items()]
+        lines += [comment(f"in {flags[key]}, set --{key}={value}") for key, value in changes.items() if key in flags]
+    lines += [comment(f"for the first start only, set {_variable(key)}={value}") for key, value in temporary.items()]
     return (*lines, line("rm", fence_at(deployment), THEN, *RELOAD))
 
 

@@ -1,6 +1,6 @@
-"""The files of a unit, its own and its drop-ins: in which file and line a setting stands, and its words with their quotes.
+"""Parse a unit file and its drop-ins to find the location of each setting and the exact arguments of ExecStart.
 
-``systemctl show`` prints a command line without quotes; where its file has any, only the file tells the words apart.
+``systemctl show`` prints command lines without quotes, so only the file shows where a quoted argument starts and ends.
 """
 
 import os
@@ -20,13 +20,13 @@ _SECTION = re.compile(r"\[(.*)\]")
 _LINE_END = re.compile(r"(?:\r\n?|\n\r?)\0?|\0")
 _BLANK = " \t"
 _UNKNOWN = "\0"
-"""Stands for a specifier whose value only systemd knows, such as the host name."""
+"""The placeholder for a specifier whose value only systemd knows, such as the host name."""
 _SPECIFIER = re.compile(r"%([%A-Za-z0-9])")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Line:
-    """One assignment in the section [Service], continued lines joined. ``where`` is ``FILE:LINE``."""
+    """One assignment in the [Service] section, with continuation lines joined. ``location`` is ``FILE:LINE``."""
 
     key: str
     value: str
@@ -35,8 +35,12 @@ class Line:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Command:
-    """A unit's ExecStart: its words before variables are filled in, with the program's whole path. ``prefix`` are the marks
-    before it, but for those that only tell how it is read; ``expands`` is false where no variable is filled in."""
+    """A unit's parsed ExecStart line.
+
+    - ``words``: the program's absolute path and its arguments, before variable expansion
+    - ``prefix``: the special executable prefixes, except ``@`` and ``:``, which only affect parsing
+    - ``expands``: whether systemd expands variables in the arguments
+    """
 
     words: tuple[str, ...]
     where: str
@@ -45,7 +49,7 @@ class Command:
 
 
 def lines_of(host: Connection, unit: Unit) -> tuple[Line, ...]:
-    """What the files of a unit say in [Service], in the order in which it counts; nothing of a file that cannot be read."""
+    """Return the [Service] assignments of a unit and its drop-ins in systemd's order, skipping unreadable files."""
     lines: list[Line] = []
     for path in (unit.fragment, *unit.drop_ins):
         try:
@@ -57,7 +61,7 @@ def lines_of(host: Connection, unit: Unit) -> tuple[Line, ...]:
 
 
 def assignments(text: str, path: str) -> list[Line]:
-    """The assignments of one file in [Service]."""
+    """Return the assignments in the [Service] section of one file."""
     lines: list[Line] = []
     section = ""
     for number, line in _logical_lines(text):
@@ -70,7 +74,9 @@ def assignments(text: str, path: str) -> list[Line]:
 
 
 def _logical_lines(text: str) -> Iterator[tuple[int, str]]:
-    """Yield each line's number and text. An unescaped backslash at its very end continues it, also across comments."""
+    """Yield the number and text of each logical line. An unescaped trailing backslash continues a line, even past
+    comments.
+    """
     parts: list[str] = []
     first = 0
     for number, line in enumerate([*_LINE_END.split(text.removeprefix("\ufeff")), ""], 1):
@@ -90,80 +96,87 @@ def without_unset(variables: Mapping[str, str], unset: Sequence[str]) -> dict[st
 
 
 def where_set(lines: Sequence[Line], variable: str) -> str:
-    """Where Environment= sets a variable last; empty where no file tells."""
-    where = ""
+    """Return the location of the last ``Environment=`` line that sets ``variable``, or an empty string."""
+    location = ""
     for line in lines:
         if line.key != "Environment":
             continue
         if not line.value:
-            where = ""
+            location = ""
         try:
             words = exec_line.split(line.value, escapes=True)
         except ValueError:
             continue
         if any(word.partition("=")[0] == variable for word in words):
-            where = line.where
-    return where
+            location = line.where
+    return location
 
 
 def command(unit: Unit, lines: Sequence[Line]) -> Command:
-    """The unit's command line, word by word; raises RequorumError where systemd's words cannot be told apart."""
-    begun = [line for line in lines if line.key == "ExecStart"]
-    begun = begun[max((number + 1 for number, line in enumerate(begun) if not line.value), default=0) :]
-    shown = list(unit.argv)
-    if shown and unit.program:
-        shown[0] = unit.program
-    if not begun or not shown:
-        words = _with_script(shown)
+    """Parse the unit's ExecStart. Raise RequorumError if the argument boundaries cannot be determined."""
+    exec_lines = [line for line in lines if line.key == "ExecStart"]
+    exec_lines = exec_lines[max((number + 1 for number, line in enumerate(exec_lines) if not line.value), default=0) :]
+    reported = list(unit.argv)
+    if reported and unit.program:
+        reported[0] = unit.program
+    if not exec_lines or not reported:
+        words = _with_script(reported)
         return Command(words=tuple(words), where=f"ExecStart of {unit.name}", expands=unit.expands)
-    raw = begun[-1].value
+    raw = exec_lines[-1].value
     line = raw.lstrip(_PREFIXES)
-    marks = raw[: len(raw) - len(line)]
-    made = Command(
-        words=tuple(shown),
-        where=begun[-1].where,
-        prefix="".join(mark for mark in marks if mark not in "@:"),
-        expands=unit.expands and ":" not in marks,
+    prefixes = raw[: len(raw) - len(line)]
+    parsed = Command(
+        words=tuple(reported),
+        where=exec_lines[-1].where,
+        prefix="".join(char for char in prefixes if char not in "@:"),
+        expands=unit.expands and ":" not in prefixes,
     )
     words = _words(line, unit)
-    own = words[1:] if "@" in marks else words
-    if own and (arguments := _confirmed(own[1:], unit.argv[1:])) is not None:
-        return Command(words=(shown[0], *arguments), where=made.where, prefix=made.prefix, expands=made.expands)
+    file_argv = words[1:] if "@" in prefixes else words
+    if file_argv and (arguments := _confirmed(file_argv[1:], unit.argv[1:])) is not None:
+        return Command(
+            words=(reported[0], *arguments), where=parsed.where, prefix=parsed.prefix, expands=parsed.expands
+        )
     if not set(line) & set("'\"\\"):
-        return made  # without quotes nothing can be told apart wrongly
+        return parsed  # without quotes or escapes, splitting at whitespace is exact
     raise RequorumError(
-        f"{made.where}: it cannot be told for certain which words systemd makes of {raw!r}",
-        hint="systemctl daemon-reload, where the file was changed since; or write it without quotes and specifiers",
+        f"{parsed.where}: cannot determine how systemd splits {raw!r} into arguments",
+        hint="run `systemctl daemon-reload` if the unit file has changed, or rewrite ExecStart without quotes "
+        "and specifiers",
     )
 
 
-def _confirmed(words: Sequence[str], shown: Sequence[str]) -> list[str] | None:
-    """Return the file's ``words`` with specifiers taken from what systemd has ``shown``; None if the two disagree."""
+def _confirmed(words: Sequence[str], reported: Sequence[str]) -> list[str] | None:
+    """Resolve the specifiers in ``words`` using the output of ``systemctl show``. Return None if the two disagree."""
     pieces = " ".join(words).split()
-    if len(pieces) != len(shown):
+    if len(pieces) != len(reported):
         return None
-    for piece, actual in zip(pieces, shown, strict=True):
-        fixed = piece.split(_UNKNOWN)
-        if piece != actual and not (len(fixed) > 1 and actual.startswith(fixed[0]) and actual.endswith(fixed[-1])):
+    for piece, actual in zip(pieces, reported, strict=True):
+        literals = piece.split(_UNKNOWN)
+        if piece != actual and not (
+            len(literals) > 1 and actual.startswith(literals[0]) and actual.endswith(literals[-1])
+        ):
             return None
-    remaining = iter(shown)
+    remaining = iter(reported)
     return [re.sub(r"\S+", lambda _: next(remaining), word) for word in words]
 
 
-def _with_script(shown: list[str]) -> list[str]:
-    """A shell's command line whose file cannot be read: what is printed behind ``-c`` is its script, whose first word alone
-    would be none."""
-    if not shown or os.path.basename(shown[0]) not in SHELLS:
-        return shown
-    position = next((number for number, word in enumerate(shown) if re.fullmatch(r"-[a-z]*c[a-z]*", word)), 0)
-    return [*shown[: position + 1], " ".join(shown[position + 1 :])] if position else shown
+def _with_script(reported: list[str]) -> list[str]:
+    """Rejoin the arguments after a shell's ``-c`` into one script, because ``systemctl show`` omits the quotes.
+
+    This is the fallback for a unit file that cannot be read.
+    """
+    if not reported or os.path.basename(reported[0]) not in SHELLS:
+        return reported
+    position = next((number for number, word in enumerate(reported) if re.fullmatch(r"-[a-z]*c[a-z]*", word)), 0)
+    return [*reported[: position + 1], " ".join(reported[position + 1 :])] if position else reported
 
 
 def _words(line: str, unit: Unit) -> list[str]:
-    """The words of a line with its specifiers filled in; none where that is not understood."""
+    """Split a command line into words and expand its specifiers. Return an empty list if it cannot be parsed."""
     stem = unit.name.rpartition(".")[0]
     prefix, _, instance = stem.partition("@")
-    known = {
+    specifiers = {
         "%": "%",
         "n": unit.name,
         "N": stem,
@@ -177,11 +190,11 @@ def _words(line: str, unit: Unit) -> list[str]:
     }
     try:
         words = exec_line.split(re.sub(r"(?<!\S)\\;(?!\S)", ";", line), escapes=True, keep_unknown=True)
-        return [_SPECIFIER.sub(lambda match: known.get(match.group(1), _UNKNOWN), word) for word in words]
+        return [_SPECIFIER.sub(lambda match: specifiers.get(match.group(1), _UNKNOWN), word) for word in words]
     except ValueError:
         return []
 
 
 def within(folder: str, path: str) -> str:
-    """A path as a unit with this working directory knows it."""
+    """Resolve ``path`` against a unit's working directory, which defaults to ``/``."""
     return os.path.normpath(os.path.join(folder or "/", path))

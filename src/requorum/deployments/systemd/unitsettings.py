@@ -1,6 +1,6 @@
-"""What an etcd unit starts, and with which settings: its words, its variables, and where each of them stands.
+"""Determine the command line, environment and settings with which a systemd unit starts etcd.
 
-What is not understood is refused by name, with the file and the line; nothing of it is run.
+An unsupported setup is rejected with its file and line. The unit's command is never executed.
 """
 
 import re
@@ -23,7 +23,7 @@ _SCRIPT_BYTES = 1 << 16
 
 
 def as_found(host: Connection, unit: Unit) -> SystemdDeployment:
-    """The member that a unit runs."""
+    """Build the deployment for a systemd unit. If its setup is not supported, record the reason in ``odd``."""
     lines = unitfile.lines_of(host, unit)
     deployment = SystemdDeployment(
         unit=unit.name,
@@ -34,42 +34,50 @@ def as_found(host: Connection, unit: Unit) -> SystemdDeployment:
         wanted=unit.wanted,
         fenced_by=unit.fenced_by,
         exec_at=f"ExecStart of {unit.name}",
-        variables_at=tuple((name, where) for name, _ in unit.environment if (where := unitfile.where_set(lines, name))),
+        variables_at=tuple(
+            (name, location) for name, _ in unit.environment if (location := unitfile.where_set(lines, name))
+        ),
         working_dir=unit.working_dir.lstrip("!"),
         unset=unit.unset,
         optional=unit.optional,
         odd=_odd(unit),
     )
     try:
-        own = unitfile.command(unit, lines)
-        deployment = replace(deployment, argv=own.words, exec_at=own.where, prefix=own.prefix, expands=own.expands)
-        started = understood(host, deployment)
+        exec_start = unitfile.command(unit, lines)
+        deployment = replace(
+            deployment,
+            argv=exec_start.words,
+            exec_at=exec_start.where,
+            prefix=exec_start.prefix,
+            expands=exec_start.expands,
+        )
+        invocation = understood(host, deployment)
     except RequorumError as err:
-        contains = not deployment.odd and isinstance(err, command.InContainer)
-        return replace(deployment, odd=deployment.odd or f"{err.message}\n{err.hint}", starts_container=contains)
-    config = settings.from_flags(started.command.argv).get("config-file") or started.variables.get(
+        in_container = not deployment.odd and isinstance(err, command.InContainer)
+        return replace(deployment, odd=deployment.odd or f"{err.message}\n{err.hint}", starts_container=in_container)
+    config = settings.from_flags(invocation.command.argv).get("config-file") or invocation.variables.get(
         "ETCD_CONFIG_FILE", ""
     )
     return replace(
         deployment,
-        etcd=started.command.argv[0],
+        etcd=invocation.command.argv[0],
         config=unitfile.within(deployment.working_dir, config) if config else "",
     )
 
 
 def _odd(unit: Unit) -> str:
-    """What of a unit changes where its paths lead, or what etcd is told, in a way that cannot be seen from outside."""
+    """Return an error message if the unit changes its root or inherits ETCD_* variables, or an empty string."""
     if unit.root:
-        return f"{unit.name} takes {unit.root} for its root: the paths in its settings are not the host's"
+        return f"{unit.name} uses {unit.root} as its root directory, so the paths in its settings are not host paths"
     passed = [name for name in unit.passed if name.startswith("ETCD_")]
     if passed:
-        return f"{unit.name} takes {', '.join(passed)} from systemd's own environment, which is not looked at"
+        return f"{unit.name} inherits {', '.join(passed)} from systemd's environment, which requorum does not read"
     return ""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Started:
-    """What the unit starts: etcd's command line, and all variables that it gets, with where each stands."""
+    """The command line and environment that etcd is started with, and the location of each variable's definition."""
 
     command: Command
     variables: Mapping[str, str]
@@ -78,7 +86,7 @@ class Started:
 
 
 class Environment(NamedTuple):
-    """A unit's variables, the place of each, and the errors of the optional env files that systemd skips."""
+    """A unit's environment variables, their locations, and the errors for optional env files that systemd skips."""
 
     variables: dict[str, str]
     places: dict[str, str]
@@ -86,23 +94,25 @@ class Environment(NamedTuple):
 
 
 def understood(host: Connection, deployment: SystemdDeployment) -> Started:
-    """What a unit starts; raises RequorumError, with what is there, where that is not certain."""
+    """Return the command line and environment of the unit's etcd. Raise RequorumError if they cannot be determined."""
     if deployment.odd:
         message, _, hint = deployment.odd.partition("\n")
-        raise RequorumError(message, hint=hint or "set that directly in its unit or env file")
+        raise RequorumError(message, hint=hint or "configure etcd directly in its unit or env file")
     command.refuse_container(deployment.argv, deployment.exec_at)
-    variables, places, skipped = environment(host, deployment)
+    variables, locations, skipped = environment(host, deployment)
     words = exec_line.expanded(deployment.argv, variables) if deployment.expands else list(deployment.argv)
     _must_be_program(host, words[0] if words else "", deployment)
-    own = command.understood(words, deployment.exec_at)
-    if own.wrapped:
-        _must_be_program(host, own.argv[0], deployment)
-    places.update(dict.fromkeys(own.environment, deployment.exec_at))
-    return Started(command=own, variables={**variables, **own.environment}, places=places, skipped=skipped)
+    etcd_command = command.understood(words, deployment.exec_at)
+    if etcd_command.wrapped:
+        _must_be_program(host, etcd_command.argv[0], deployment)
+    locations.update(dict.fromkeys(etcd_command.environment, deployment.exec_at))
+    return Started(
+        command=etcd_command, variables={**variables, **etcd_command.environment}, places=locations, skipped=skipped
+    )
 
 
 def _must_be_program(host: Connection, path: str, deployment: SystemdDeployment) -> None:
-    """Raise RequorumError where the program is a script: what that does cannot be told by reading it."""
+    """Raise RequorumError if ``path`` is a script, because a script's effect cannot be determined by reading it."""
     if not path.startswith("/"):
         return
     try:
@@ -112,26 +122,30 @@ def _must_be_program(host: Connection, path: str, deployment: SystemdDeployment)
     except OSError:
         return
     engine = next((name for name in command.ENGINES if re.search(rf"(?<![\w-]){name}(?![\w-])", script)), "")
-    more = f"; it calls {engine}: etcd seems to run in a container" if engine else ""
+    engine_note = f"; the script mentions {engine}, so etcd appears to run in a container" if engine else ""
     raise (command.InContainer if engine else RequorumError)(
-        f"{deployment.exec_at}: {path} is a script ({script.splitlines()[0]}), not etcd itself{more}",
-        hint="let the unit start etcd itself; of a container, give the data dirs: requorum survey DIR DIR DIR",
+        f"{deployment.exec_at}: {path} is a script ({script.splitlines()[0]}), not the etcd binary{engine_note}",
+        hint="change the unit to start etcd directly; if etcd runs in a container, run "
+        "`requorum survey DIR DIR DIR` on its data dirs",
     )
 
 
 def environment(host: Connection, deployment: SystemdDeployment) -> Environment:
-    """The variables that the unit starts with, and where each stands: files count more than Environment=, later ones more
-    than earlier ones, and UnsetEnvironment= more than both."""
+    """Return the unit's environment variables and their locations.
+
+    Env files override ``Environment=``, later files override earlier ones, and ``UnsetEnvironment=`` is applied last.
+    """
     variables = dict(deployment.environment)
-    places = dict.fromkeys(variables, f"Environment of {deployment.unit}")
-    places.update({name: where for name, where in deployment.variables_at if name in variables})
+    locations = dict.fromkeys(variables, f"Environment of {deployment.unit}")
+    locations.update({name: location for name, location in deployment.variables_at if name in variables})
     skipped = []
-    for named in deployment.env_files:
-        path = named.lstrip("-")
-        optional = path != named or path in deployment.optional or systemd.is_for_now(Path(path))
+    for entry in deployment.env_files:
+        path = entry.lstrip("-")
+        optional = path != entry or path in deployment.optional or systemd.is_for_now(Path(path))
         if set(path) & set("*?["):
             raise RequorumError(
-                f"{deployment.unit}: EnvironmentFile={path} names files by a pattern", hint="name each of them"
+                f"{deployment.unit}: wildcards in EnvironmentFile={path} are not supported",
+                hint="list each file on its own `EnvironmentFile=` line",
             )
         try:
             text = envfile.read(host, path)
@@ -145,32 +159,35 @@ def environment(host: Connection, deployment: SystemdDeployment) -> Environment:
                 continue
             raise RequorumError(f"{path}: {err.strerror}", hint=f"{deployment.unit} needs this env file") from err
         variables.update(envfile.parse(text))
-        places.update({name: f"{path}:{number}" for name, number in envfile.lines(text).items()})
-    return Environment(unitfile.without_unset(variables, deployment.unset), places, tuple(skipped))
+        locations.update({name: f"{path}:{number}" for name, number in envfile.lines(text).items()})
+    return Environment(unitfile.without_unset(variables, deployment.unset), locations, tuple(skipped))
 
 
 def read_config(host: Connection, deployment: SystemdDeployment) -> MemberConfig:
-    """The member's configuration; raises RequorumError when it cannot be read, is not understood or lacks what is needed."""
-    started = understood(host, deployment)
-    return config_of(host, started, deployment, lambda flag: _place_of(deployment, started, flag))
+    """Read the member's configuration. Raise RequorumError if it is unreadable, unsupported or incomplete."""
+    invocation = understood(host, deployment)
+    return config_of(host, invocation, deployment, lambda flag: _place_of(deployment, invocation, flag))
 
 
 def config_of(
     host: Connection,
     started: Started,
     deployment: SystemdDeployment,
-    place_of: Callable[[str], str],
+    locate_flag: Callable[[str], str],
     on_host: Callable[[str], str] = str,
 ) -> MemberConfig:
-    """The configuration of an etcd that a unit starts. ``place_of`` says where a flag stands, ``on_host`` where a path of
-    etcd's lies on the host."""
+    """Build a member's configuration from the command line and environment that etcd is started with.
+
+    ``locate_flag`` returns the location of a flag. ``to_host_path`` translates a path in etcd's settings to a host
+    path.
+    """
     argv, environment = started.command.argv, started.variables
     if stray := settings.stray_word(argv):
         raise RequorumError(
-            f"{deployment.exec_at}: etcd does not start with {stray!r}, which is no flag and no flag's value",
-            hint="a flag without a value is followed by another flag, or by nothing (--flag=true)",
+            f"{deployment.exec_at}: etcd rejects the argument {stray!r}, which is neither a flag nor a flag's value",
+            hint="boolean flags do not take a separate value; write `--flag` or `--flag=true`",
         )
-    flags = [hazards.by_flag(flag, place_of(flag.name)) for flag in settings.flags_of(argv)]
+    flags = [hazards.by_flag(flag, locate_flag(flag.name)) for flag in settings.flags_of(argv)]
     by_variables = hazards.of_environment(environment, started.places, deployment.unit)
     config = settings.from_flags(argv).get("config-file") or environment.get("ETCD_CONFIG_FILE", "")
     if config:
@@ -180,22 +197,22 @@ def config_of(
         except OSError as err:
             raise RequorumError(f"{config}: {err.strerror}") from err
         values, path = settings.from_yaml(raw, config), config
-        made = [replace(entry, counts=False) for entry in (*by_variables, *flags)]
-        made += hazards.of_config_file(hostfile.decode(raw), config)
+        entries = [replace(entry, counts=False) for entry in (*by_variables, *flags)]
+        entries += hazards.of_config_file(hostfile.decode(raw), config)
     else:
         values = {**settings.from_variables(environment), **settings.from_flags(argv)}
         path = deployment.env_files[-1] if deployment.env_files else deployment.unit
-        made = [*by_variables, *flags]
+        entries = [*by_variables, *flags]
     if started.skipped and not values.get("data-dir"):
         raise started.skipped[0]  # etcd's default directory is unlikely to hold this member's data
-    names_of = {"ca": "ETCDCTL_CACERT", "cert": "ETCDCTL_CERT", "key": "ETCDCTL_KEY"}
-    client = {key: on_host(environment[name]) for key, name in names_of.items() if environment.get(name)}
+    tls_variables = {"ca": "ETCDCTL_CACERT", "cert": "ETCDCTL_CERT", "key": "ETCDCTL_KEY"}
+    client = {key: on_host(environment[name]) for key, name in tls_variables.items() if environment.get(name)}
     values = settings.in_folder(values, deployment.working_dir or "/", path)
     values.update(
         {name: on_host(value) for name in settings.PATHS if isinstance(value := values.get(name), str) and value}
     )
     member = hazards.inspected(
-        settings.member_config(values, path, client if len(client) == len(names_of) else None), made
+        settings.member_config(values, path, client if len(client) == len(tls_variables) else None), entries
     )
     return replace(member, hazards=(*member.hazards, *map(_skipped_file, started.skipped)))
 
@@ -211,11 +228,11 @@ def _skipped_file(err: envfile.Rejected) -> Hazard:
     )
 
 
-def _place_of(deployment: SystemdDeployment, started: Started, flag: str) -> str:
-    """Where a flag stands: in ExecStart, or in the variable that is split into words there."""
+def _place_of(deployment: SystemdDeployment, invocation: Started, flag: str) -> str:
+    """Return the location of a flag, which is either in ExecStart or in a variable that ExecStart expands."""
     for word in reversed(deployment.argv):
         if deployment.expands and exec_line.is_alone(word):
             name = word[1:]
-            if flag in settings.from_flags(["", *exec_line.expanded([word], started.variables)]):
-                return f"{started.places.get(name) or deployment.unit} ({name})"
+            if flag in settings.from_flags(["", *exec_line.expanded([word], invocation.variables)]):
+                return f"{invocation.places.get(name) or deployment.unit} ({name})"
     return deployment.exec_at

@@ -1,4 +1,4 @@
-"""A systemd unit that runs etcd: as an inventory names it, and as it is found."""
+"""The types that describe a systemd unit that runs etcd."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ USUAL = "etcd.service"
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class NamedUnit:
-    """The unit by its name."""
+    """The inventory spec of a systemd unit."""
 
     unit: str = USUAL
 
@@ -31,16 +31,19 @@ class NamedUnit:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SystemdDeployment:
-    """etcd as a systemd unit.
+    """An etcd member that runs as a systemd unit.
 
-    ``argv`` is its ExecStart, ``env_files`` its EnvironmentFiles in the order in which they count, ``config`` the file
-    named with --config-file (etcd then reads no flag and no variable), ``user`` whom it runs as. ``wanted``: it ran, or
-    was to run at boot, before anybody fenced it. ``fenced_by`` is the run that had fenced it when it was found.
-
-    ``argv`` holds the words before variables are filled in (``expands``), behind the marks in ``prefix``; it stands at
-    ``exec_at``, and variables of Environment= at ``variables_at`` (file and line). ``etcd`` is the program where something
-    else stands before it. ``unset`` are variables that are taken away, ``optional`` those env files that may be missing;
-    ``odd`` says why the unit is not understood, empty when it is; ``starts_container``: because it runs a container engine.
+    - ``argv``, ``prefix``: the arguments of ExecStart before variable expansion, and its special executable prefixes
+    - ``expands``: whether systemd expands variables in ``argv``
+    - ``env_files``: the env files, from lowest to highest precedence; those in ``optional`` may be missing
+    - ``config``: the ``--config-file`` path; if set, etcd ignores its other flags and variables
+    - ``wanted``: whether the unit was running, or enabled at boot, before it was fenced
+    - ``fenced_by``: the run that had fenced the member at the time of discovery
+    - ``exec_at``, ``variables_at``: the file and line of ExecStart and of each ``Environment=`` variable
+    - ``etcd``: the etcd binary, which differs from ``argv[0]`` if there is a wrapper
+    - ``unset``: the entries of ``UnsetEnvironment=``
+    - ``odd``: why the unit is not supported, with an optional hint on a second line; empty if it is supported
+    - ``starts_container``: whether ``odd`` is set because the unit runs a container engine
     """
 
     unit: str = USUAL
@@ -70,8 +73,8 @@ class SystemdDeployment:
 
     @property
     def files(self) -> tuple[str, ...]:
-        named = [path.lstrip("-") for path in (*self.env_files, self.config)]
-        return tuple(path for path in named if path)
+        paths = [path.lstrip("-") for path in (*self.env_files, self.config)]
+        return tuple(path for path in paths if path)
 
     @property
     def written_to(self) -> tuple[str, ...]:
@@ -90,7 +93,10 @@ class SystemdDeployment:
         return not self.config
 
     def upgrade(self, version: str, host: str) -> str:
-        return f"put etcd, etcdctl and etcdutl of {version} into {self.programs_in or '/usr/local/bin'} on {host}"
+        return (
+            f"install version {version} of etcd, etcdctl and etcdutl in {self.programs_in or '/usr/local/bin'} on "
+            f"{host}"
+        )
 
     @property
     def named(self) -> NamedUnit:
@@ -98,5 +104,5 @@ class SystemdDeployment:
 
     @property
     def program(self) -> str:
-        """The etcd that it runs."""
+        """The etcd binary that the unit runs."""
         return self.etcd or (self.argv[0] if self.argv else "etcd")
