@@ -21,9 +21,8 @@ _ETCD = re.compile(r"etcd(?:[-_]?v?[0-9][0-9a-z._-]*)?")
 _MEANT = re.compile(r"(?:^|[\s;&|({'\"`])(?:[\w./-]*/)?etcd(?:[-_]?v?[0-9][0-9a-z._-]*)?(?=$|[\s;&|)}'\"`\\])")
 _ASSIGNED = re.compile(r"([A-Za-z_][A-Za-z0-9_]*)=(.*)", re.DOTALL)
 _SPECIAL = re.compile(r"[;&|<>()`$*?\[\]{}~!#\n]")
-_CONTAINER_HINT = (
-    "paths in the container may not match paths on the host; find the data dirs on the hosts and run "
-    "`requorum survey DIR DIR DIR`, then `requorum rebuild DIR DIR DIR -o FILE`"
+DATA_DIRS_HINT = (
+    "find the data dirs on the hosts and run `requorum survey DIR DIR DIR`, then `requorum rebuild DIR DIR DIR -o FILE`"
 )
 _PLAIN_HINT = "start etcd directly, for example with `ExecStart=/path/to/etcd` and flags or an env file"
 
@@ -68,7 +67,7 @@ class Command:
         if not self.shell:
             return words
         exec_count = 1 if self.execs else 0
-        assignment_count = sum(1 for word in prefix if _ASSIGNED.fullmatch(word) and word not in ("env",))
+        assignment_count = sum(1 for word in prefix if _ASSIGNED.fullmatch(word))
         script = shlex.join(words) if not assignment_count else _script(words)
         return [*self.shell, "exec " * exec_count + script]
 
@@ -106,7 +105,7 @@ def refuse_container(words: Sequence[str], where: str) -> None:
     if program in ENGINES:
         raise InContainer(
             f"{where}: etcd runs in a {program} container that requorum cannot recover in place",
-            hint=_CONTAINER_HINT,
+            hint=f"paths in the container may not match paths on the host; {DATA_DIRS_HINT}",
         )
 
 

@@ -5,7 +5,6 @@ manifests are later restored unchanged. The API server starts first, and the oth
 """
 
 import os
-import time
 from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
@@ -17,6 +16,7 @@ from requorum.errors import RequorumError, Unreachable
 from requorum.hosts.connection import Connection
 from requorum.hosts.parallel import parallel_map
 from requorum.hosts.system import cri, net, processes
+from requorum.polling import attempts
 
 PROGRAMS = ("kube-apiserver", "kube-controller-manager", "kube-scheduler")
 """The control plane components, in the order in which they are stopped and started."""
@@ -99,17 +99,15 @@ def stop(
     host.call(processes.stop_commands, command_lines, programs, grace)
 
     def wait_gone(pod: ControlPod) -> None:
-        deadline = time.monotonic() + processes.STOP_SECONDS
-        while containers := _running(host, pod):
-            if time.monotonic() > deadline:
-                raise RequorumError(
-                    f"container {containers[0][:12]} of pod {pod.pod} did not stop",
-                    hint="stop the container with `crictl stop` or `ctr tasks kill`",
-                )
-            time.sleep(0.2)
-            host.call(
-                processes.stop_commands, command_lines, programs, grace
-            )  # kubelet may have begun it with its last breath
+        for attempt, _ in enumerate(attempts(processes.STOP_SECONDS, 0.2)):
+            if attempt:  # kubelet may have started the container just before it exited
+                host.call(processes.stop_commands, command_lines, programs, grace)
+            if not (containers := _running(host, pod)):
+                return
+        raise RequorumError(
+            f"container {containers[0][:12]} of pod {pod.pod} did not stop",
+            hint="stop the container with `crictl stop` or `ctr tasks kill`",
+        )
 
     parallel_map(wait_gone, pods)
 
@@ -140,11 +138,7 @@ def ready_url(host: Connection, pod: ControlPod) -> str:
 def wait_ready(host: Connection, pod: ControlPod) -> str:
     """Wait until an API server is ready. Return an empty string on success, or the reason after a timeout."""
     url = ready_url(host, pod)
-    deadline = time.monotonic() + READY_SECONDS
-    while True:
-        problem = host.call(net.ready, url)
-        if not problem:
+    for _ in attempts(READY_SECONDS, 0.2):
+        if not (problem := host.call(net.ready, url)):
             return ""
-        if time.monotonic() > deadline:
-            return f"{pod.pod} is not ready after {READY_SECONDS:.0f} s: {problem}"
-        time.sleep(0.2)
+    return f"{pod.pod} is not ready after {READY_SECONDS:.0f} s: {problem}"

@@ -25,9 +25,6 @@ from requorum.hosts.system import commands
 
 ENGINE_SECONDS = 30.0
 _AWAY = ("DOCKER_HOST", "DOCKER_CONTEXT", "CONTAINER_HOST", "CONTAINER_CONNECTION")
-_BY_DIRS = (
-    "find the data dirs on the hosts and run `requorum survey DIR DIR DIR`, then `requorum rebuild DIR DIR DIR -o FILE`"
-)
 _CLIENT = ("ETCDCTL_CACERT", "ETCDCTL_CERT", "ETCDCTL_KEY")
 
 
@@ -78,7 +75,7 @@ def _found(
         raise RequorumError(
             f"{location}: {unit.unit} runs {engine} as a non-root user or with a non-default engine, so the "
             "container's paths and users cannot be mapped to the host",
-            hint=_BY_DIRS,
+            hint=command.DATA_DIRS_HINT,
         )
     restarts.refuse_to_wake(host, engine, location)
     image = _asked(host, run, location, "image", run.image).get("Config") or {}
@@ -128,7 +125,7 @@ def _asked(host: Connection, run: RunCommand, location: str, kind: str, name: st
         (details,) = json.loads(output)
     except commands.NotFound as err:
         raise RequorumError(
-            f"{location}: the etcd container needs {engine}, which is not installed", hint=_BY_DIRS
+            f"{location}: the etcd container needs {engine}, which is not installed", hint=command.DATA_DIRS_HINT
         ) from err
     except commands.ProgramError as err:
         raise RequorumError(

@@ -166,9 +166,8 @@ def copy_out(host: Connection, deployment: ContainerDeployment, names: Sequence[
     """
     engine, copied = deployment.run.engine, []
     try:
-        container = host.call(
-            commands.run, [*engine, "create", deployment.image, "none"], seconds=COPY_SECONDS
-        ).out.split()[-1]
+        create = [*engine, "create", deployment.image, "none"]
+        container = host.call(commands.run, create, seconds=COPY_SECONDS).out.split()[-1]
         for name in names:
             for image_dir in cri.IN_IMAGE:
                 with contextlib.suppress(commands.ExitedNonZero):

@@ -8,6 +8,7 @@ import os
 import posixpath
 from collections.abc import Sequence
 
+from requorum.deployments.command import DATA_DIRS_HINT
 from requorum.deployments.container.values import RunCommand
 from requorum.errors import RequorumError
 
@@ -49,9 +50,6 @@ PLAIN_MOUNT = frozenset(_MOUNT.split())
 """Mount options that affect neither path mapping nor file ownership."""
 ELSEWHERE = ("-H", "--host", "-c", "--context", "--connection", "-r", "--remote", "--url")
 """Global options that can select a remote container engine."""
-_HINT = (
-    "find the data dirs on the hosts and run `requorum survey DIR DIR DIR`, then `requorum rebuild DIR DIR DIR -o FILE`"
-)
 
 
 def read(words: Sequence[str], where: str) -> RunCommand:
@@ -66,18 +64,19 @@ def read(words: Sequence[str], where: str) -> RunCommand:
     engine_argv = [word for word in words[:run_index] if word != "container"]
     if remote_option := next((word for word in engine_argv[1:] if word.startswith(ELSEWHERE)), ""):
         raise RequorumError(
-            f"{where}: `{engine} {remote_option}` may connect to a container engine on another host", hint=_HINT
+            f"{where}: `{engine} {remote_option}` may connect to a container engine on another host",
+            hint=DATA_DIRS_HINT,
         )
     options: list[tuple[str, str]] = []
     position = run_index + 1
     while position < len(words) and words[position].startswith("-") and words[position] not in ("-", "--"):
         parsed, position = _option(words, position)
         if unknown := next((name for name, _ in parsed if name not in ALONE | WITH_VALUE), ""):
-            raise RequorumError(f"{where}: `{engine} run --{unknown}` is not supported", hint=_HINT)
+            raise RequorumError(f"{where}: `{engine} run --{unknown}` is not supported", hint=DATA_DIRS_HINT)
         options += parsed
     position += words[position : position + 1] == ["--"]
     if position >= len(words):
-        raise RequorumError(f"{where}: `{engine} run` does not specify an image", hint=_HINT)
+        raise RequorumError(f"{where}: `{engine} run` does not specify an image", hint=DATA_DIRS_HINT)
     return _checked(
         RunCommand(
             engine=tuple(engine_argv), options=tuple(options), image=words[position], words=tuple(words[position + 1 :])
@@ -120,7 +119,7 @@ def _checked(run: RunCommand, location: str) -> RunCommand:
     if run.last("userns") not in ("", "host"):
         raise RequorumError(
             f"{location}: with --userns={run.last('userns')}, user IDs in the container differ from those on the host",
-            hint=_HINT,
+            hint=DATA_DIRS_HINT,
         )
     if run.last("restart") not in ("", "no") and not run.last("name"):
         raise RequorumError(
@@ -156,7 +155,7 @@ def _mount(source: str, target: str, mount_options: Sequence[str], value: str, l
     unknown = [word for word in mount_options if word not in PLAIN_MOUNT]
     if unknown or not source or not target.startswith("/") or ("/" in source and not source.startswith("/")):
         detail = f" (option {unknown[0]})" if unknown else ""
-        raise RequorumError(f"{location}: mount {value!r} is not supported{detail}", hint=_HINT)
+        raise RequorumError(f"{location}: mount {value!r} is not supported{detail}", hint=DATA_DIRS_HINT)
     return posixpath.normpath(target), source
 
 

@@ -10,7 +10,6 @@ otherwise create an empty data dir.
 """
 
 import codecs
-import time
 from collections.abc import Collection, Mapping, Sequence
 from pathlib import Path
 
@@ -21,6 +20,7 @@ from requorum.deployments.staticpod.values import NamedPod, StaticPodDeployment
 from requorum.errors import RequorumError
 from requorum.hosts.connection import Connection
 from requorum.hosts.system import cri, files, net, pod_logs, processes, systemd
+from requorum.polling import attempts, wait_until
 
 USUAL = "etcd.yaml"
 KUBELET_MAX_BYTES = 10 << 20
@@ -177,11 +177,7 @@ def stop(host: Connection, deployment: StaticPodDeployment, folders: Sequence[Pa
     """
     if kubelet.runs(host):
         wake_runtime(host, deployment.socket)
-    deadline = time.monotonic() + GONE_SECONDS
-    while kubelet.runs(host) and host.call(processes.holders_of, list(folders)):
-        if time.monotonic() > deadline:
-            break
-        time.sleep(0.2)
+    wait_until(lambda: not (kubelet.runs(host) and host.call(processes.holders_of, list(folders))), GONE_SECONDS, 0.2)
     stopped = host.call(processes.stop_holders, list(folders))
     if kubelet.runs(host):  # kubelet may have been about to restart the container
         _wait_until_gone(host, deployment, sandbox=True)
@@ -247,8 +243,7 @@ def _wait_until_gone(host: Connection, deployment: StaticPodDeployment, *, sandb
     With ``sandbox``, also wait for the pod's sandbox. Without it, an unresponsive runtime is tolerated: it cannot start
     anything, and the checks for open files and ports detect an etcd that is still running.
     """
-    deadline = time.monotonic() + GONE_SECONDS
-    while True:
+    for _ in attempts(GONE_SECONDS, 0.2):
         try:
             containers = host.call(
                 cri.running, deployment.socket, deployment.namespace, deployment.pod, sandbox=sandbox
@@ -259,13 +254,11 @@ def _wait_until_gone(host: Connection, deployment: StaticPodDeployment, *, sandb
             return
         if not containers:
             return
-        if time.monotonic() > deadline:
-            raise RequorumError(
-                f"the fence is not effective: container {containers[0][:12]} of pod {deployment.pod} did not stop",
-                hint="run `journalctl -u kubelet` to find the cause; to remove a leftover pod, use "
-                "`crictl rmp` or reboot the host",
-            )
-        time.sleep(0.2)
+    raise RequorumError(
+        f"the fence is not effective: container {containers[0][:12]} of pod {deployment.pod} did not stop",
+        hint="run `journalctl -u kubelet` to find the cause; to remove a leftover pod, use "
+        "`crictl rmp` or reboot the host",
+    )
 
 
 def lift(
@@ -286,10 +279,8 @@ def lift(
 def amend(host: Connection, deployment: StaticPodDeployment, run: str, changes: Mapping[str, str]) -> None:
     """Edit the manifest in place, which makes kubelet restart the pod. Keep the original for a rollback."""
     primary = Path(deployment.manifest)
-    raw, original = (
-        manifest.edited(parked_manifests.read(host, primary), changes, str(primary), _node(deployment)),
-        parked_manifests.kept_path(primary, run),
-    )
+    raw = manifest.edited(parked_manifests.read(host, primary), changes, str(primary), _node(deployment))
+    original = parked_manifests.kept_path(primary, run)
     host.call(files.make_dir, original.parent)
     host.call(files.link_durably, primary, original)
     parked_manifests.replace(host, primary, run, raw)
@@ -410,12 +401,8 @@ def remove_set_aside(host: Connection, deployment: StaticPodDeployment, run: str
 def own_log(host: Connection, deployment: StaticPodDeployment, lines: int) -> dict[str, str]:
     """Return the end of the etcd and kubelet logs, keyed by file name."""
     logs = {"kubelet.log": host.call(systemd.log, kubelet.UNIT, lines)}
-    path = (
-        None
-        if not host.has_python
-        else host.call(pod_logs.newest, deployment.namespace, deployment.pod, deployment.container, deployment.logs)
-    )
-    if path is not None:
+    names = (deployment.namespace, deployment.pod, deployment.container)
+    if host.has_python and (path := host.call(pod_logs.newest, *names, deployment.logs)) is not None:
         logs["etcd.log"] = host.call(pod_logs.end_of, path)
     return logs
 

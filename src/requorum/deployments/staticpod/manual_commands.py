@@ -39,10 +39,8 @@ def lift(
 ) -> tuple[Line, ...]:
     """Return the commands that edit a copy of the fenced manifest and move it into the manifest directory."""
     manifest = Path(deployment.manifest)
-    original, changed = (
-        parked_manifests.kept_path(manifest, run),
-        parked_manifests.folder_of(manifest.parent) / manifest.name,
-    )
+    original = parked_manifests.kept_path(manifest, run)
+    changed = parked_manifests.folder_of(manifest.parent) / manifest.name
     return (
         line("mv", parked_manifests.fenced_path(manifest, run), original),
         line("cp", "-a", original, changed),

@@ -4,6 +4,7 @@ from collections.abc import Mapping
 from pathlib import Path
 
 from requorum.deployments.config import MemberConfig
+from requorum.deployments.settings import variable_of
 from requorum.deployments.systemd.values import SystemdDeployment
 from requorum.hosts.system import files
 from requorum.shellwords import INTO, THEN, Line, comment, line, operands
@@ -57,9 +58,9 @@ def lift(
             if by_variable and deployment.env_files
             else []
         )
-        lines += [comment(f"in {location}, set {_variable(key)}={value}") for key, value in by_variable.items()]
+        lines += [comment(f"in {location}, set {variable_of(key)}={value}") for key, value in by_variable.items()]
         lines += [comment(f"in {flags[key]}, set --{key}={value}") for key, value in changes.items() if key in flags]
-    lines += [comment(f"for the first start only, set {_variable(key)}={value}") for key, value in temporary.items()]
+    lines += [comment(f"for the first start only, set {variable_of(key)}={value}") for key, value in temporary.items()]
     return (*lines, line("rm", fence_at(deployment), THEN, *RELOAD))
 
 
@@ -70,7 +71,3 @@ def start(deployment: SystemdDeployment) -> tuple[Line, ...]:
 
 def bring(_: SystemdDeployment, folder: str, version: str) -> tuple[Line, ...]:
     return (line("mkdir", folder), line("cp", "etcd", "etcdctl", "etcdutl", f"{folder}/", note=f"version {version}"))
-
-
-def _variable(flag: str) -> str:
-    return "ETCD_" + flag.upper().replace("-", "_")

@@ -1,0 +1,52 @@
+"""Waiting for static pods to stop or become ready."""
+
+from typing import Any
+
+import pytest
+
+from requorum.deployments import controlplane
+from requorum.deployments.staticpod import driver
+from requorum.deployments.staticpod.values import ControlPod, StaticPodDeployment
+from requorum.errors import RequorumError
+from requorum.hosts.system import cri, net, processes
+
+POD = ControlPod(manifest="/manifests/api.yaml", program="kube-apiserver", pod="api", namespace="ns", socket="")
+
+
+class ScriptedHost:
+    """A host without files that returns ``results`` to successive polls and executes nothing."""
+
+    def __init__(self, *results: object) -> None:
+        self.results = list(results)
+        self.stops = 0
+
+    def call(self, function: object, *_: object, **__: object) -> object:
+        if function is processes.stop_commands:
+            self.stops += 1
+            return ()
+        if function in (cri.running, net.ready):
+            return self.results.pop(0)
+        raise FileNotFoundError
+
+
+def test_a_control_plane_container_that_starts_late_is_stopped_too():
+    host: Any = ScriptedHost(("abc123",), ())
+    controlplane.stop(host, [POD])
+    assert (host.stops, host.results) == (2, [])
+
+
+def test_the_api_server_is_polled_until_it_is_ready():
+    host: Any = ScriptedHost("refused", "")
+    assert controlplane.wait_ready(host, POD) == ""
+
+
+def test_timeouts_report_the_last_result(monkeypatch):
+    monkeypatch.setattr(processes, "STOP_SECONDS", 0)
+    monkeypatch.setattr(controlplane, "READY_SECONDS", 0)
+    monkeypatch.setattr(driver, "GONE_SECONDS", 0)
+    host: Any = ScriptedHost("refused", ("abc123",), ("def456",))
+    assert "refused" in controlplane.wait_ready(host, POD)
+    with pytest.raises(RequorumError, match="abc123"):
+        controlplane.stop(host, [POD])
+    with pytest.raises(RequorumError, match="def456"):
+        driver._wait_until_gone(host, StaticPodDeployment(), sandbox=True)
