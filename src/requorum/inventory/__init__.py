@@ -1,1 +1,1 @@
-"""Hosts and their roles, read from requorum's own small YAML file."""
+"""Read a cluster's hosts and their roles from ``requorum.yaml``, an Ansible inventory or ``--hosts``."""

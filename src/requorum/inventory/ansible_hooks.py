@@ -6,31 +6,35 @@ from requorum.inventory.ansible.values import AnsibleHost, AnsibleInventory, Vau
 from requorum.inventory.hooks import ANSIBLE_VARIABLE
 
 _MAX_DEPTH = 3
-"""A list of entries, each a mapping, whose command is a list."""
+"""The nesting depth of a valid value: the list of hooks, each hook's mapping, and its command list."""
 
 
 def declared(inventory: AnsibleInventory) -> object:
-    """Return the variable with its templates filled in, or None. Raises UsageError unless all hosts that have it agree."""
-    first, expected, literal = "", None, None
+    """Return ``requorum_after_recovery`` with its templates evaluated, or None if it is not set.
+
+    Raises UsageError if the value differs between the hosts that define it.
+    """
+    first_host, expected, literal = "", None, None
     for host in inventory.hosts:
-        written = host.variables.get(ANSIBLE_VARIABLE)
-        if written is None or written is literal:
+        raw = host.variables.get(ANSIBLE_VARIABLE)
+        if raw is None or raw is literal:
             continue
-        value = _filled(written, host, inventory)
-        if not first:
-            first, expected = host.name, value
-            literal = written if value == written else None  # without templates, it is the same for all who share it
+        value = _filled(raw, host, inventory)
+        if not first_host:
+            first_host, expected = host.name, value
+            # A value without templates need not be evaluated again for other hosts.
+            literal = raw if value == raw else None
         elif value != expected:
             raise UsageError(
-                f"{inventory.path}: {ANSIBLE_VARIABLE} differs between {first} and {host.name}",
-                hint="set it once, in group_vars/all; run_on selects the host",
+                f"{inventory.path}: {ANSIBLE_VARIABLE} differs between {first_host} and {host.name}",
+                hint="set the variable once in group_vars/all, and use run_on to select the host",
             )
     return expected
 
 
 def _filled(value: object, host: AnsibleHost, inventory: AnsibleInventory, depth: int = 0) -> object:
     if isinstance(value, list | dict) and depth >= _MAX_DEPTH:
-        return None  # invalid at any depth below; the parser names the entry
+        return None  # too deep to be valid; hooks.parse reports the entry
     if isinstance(value, list):
         return [_filled(item, host, inventory, depth + 1) for item in value]
     if isinstance(value, dict):
@@ -41,6 +45,6 @@ def _filled(value: object, host: AnsibleHost, inventory: AnsibleInventory, depth
     if text is None:
         raise UsageError(
             f"{inventory.path}: {ANSIBLE_VARIABLE} has a template or an encrypted value that requorum cannot evaluate",
-            hint="use only {{ name }} of a plain variable, or move the command into a script",
+            hint="use only simple {{ name }} references to unencrypted variables, or move the command into a script",
         )
     return text

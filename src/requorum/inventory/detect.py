@@ -1,4 +1,4 @@
-"""Tell requorum's own inventory from an Ansible inventory."""
+"""Detect whether an inventory is in requorum's native format or in one of Ansible's."""
 
 import re
 from pathlib import Path
@@ -18,13 +18,16 @@ _GROUP_KEYS = {"hosts", "children", "vars"}
 
 
 def own_tree(path: Path) -> Node | None:
-    """Return the parsed file if it is meant as requorum's own, even with errors; None for Ansible's. Raises UsageError."""
+    """Return the YAML tree of a file that looks like a ``requorum.yaml``, even an invalid one.
+
+    Return None for an Ansible inventory. Raises UsageError if the file is empty or cannot be read or parsed.
+    """
     if path.is_dir() or files.is_program(path):
         return None
     raw = input_files.read(path)
     text = raw.decode(input_files.encoding_of(raw), "replace").removeprefix("\ufeff")
     if not text.strip():
-        raise UsageError(f"{path}: the file is empty", hint="name another inventory with -i FILE")
+        raise UsageError(f"{path}: the file is empty", hint="specify another inventory with `-i FILE`")
     likely = _OWN_LINE.search(text)
     if not likely and not ("schema" in text and "requorum" in text):
         return None
@@ -38,14 +41,17 @@ def own_tree(path: Path) -> Node | None:
     return tree if _is_own(_entries(tree)) else None
 
 
-def _is_own(top: dict[str, Node]) -> bool:
-    """Decide by the values: ``schema``, ``cluster`` and ``hosts`` are also valid names for Ansible groups."""
-    schema = top.get("schema")
+def _is_own(root: dict[str, Node]) -> bool:
+    """Return whether the top-level entries are those of a ``requorum.yaml``.
+
+    The values are checked too, because ``schema``, ``cluster`` and ``hosts`` are also valid Ansible group names.
+    """
+    schema = root.get("schema")
     if isinstance(schema, ListNode) or (isinstance(schema, ScalarNode) and schema.text.startswith("requorum")):
         return True
-    if "plugin" in top or any(_entries(body).keys() & _GROUP_KEYS for body in top.values()):
+    if "plugin" in root or any(_entries(body).keys() & _GROUP_KEYS for body in root.values()):
         return False
-    return bool(top.keys() & {"schema", "cluster", "hosts"})
+    return bool(root.keys() & {"schema", "cluster", "hosts"})
 
 
 def _entries(node: Node | None) -> dict[str, Node]:

@@ -22,7 +22,7 @@ class Unquoted(str):
 
 
 class Invalid(Exception):
-    """The value under ``keys`` cannot be used."""
+    """An inventory value is invalid. ``keys`` is the path to the value."""
 
     def __init__(self, keys: Keys, problem: str, hint: str = "") -> None:
         super().__init__(f"{describe(keys)}: {problem}" if keys else problem)
@@ -46,15 +46,15 @@ def describe(keys: Keys) -> str:
 
 
 def choices(typed: str, known: Collection[str]) -> str:
-    """Return the hint for a word that is not among ``known``."""
-    near = difflib.get_close_matches(typed[:80].lower(), known, n=1)
+    """Return a hint that lists the valid values and suggests the one closest to a mistyped value."""
+    closest = difflib.get_close_matches(typed[:80].lower(), known, n=1)
     shown = ", ".join(itertools.islice(known, _MAX_CHOICES_SHOWN)) + ", …" * (len(known) > _MAX_CHOICES_SHOWN)
-    return (f"did you mean {near[0]!r}? " if near else "") + f"known: {shown}"
+    return (f"did you mean {closest[0]!r}? " if closest else "") + f"valid choices: {shown}"
 
 
 @dataclass(frozen=True, slots=True)
 class Field:
-    """A value and its position. The accessors raise Invalid, and treat an empty value as unset."""
+    """An inventory value and its key path. The accessors raise Invalid, and treat an empty value as unset."""
 
     value: object
     keys: Keys = ()
@@ -74,21 +74,21 @@ class Field:
     def wrong_type(self, expected: str, hint: str = "") -> WrongType:
         """Return an error that names the expected type and the actual value."""
         if isinstance(self.value, dict | list):
-            found = "a mapping" if isinstance(self.value, dict) else "a list"
+            actual = "a mapping" if isinstance(self.value, dict) else "a list"
         elif isinstance(self.value, str) and not isinstance(self.value, Unquoted):
-            found = f"the string {self.value[:80]!r}"
+            actual = f"the string {self.value[:80]!r}"
         else:
-            found = "an empty value" if self.value is None else str(self.value)[:80]
-        return WrongType(self.keys, f"expected {expected}, found {found}", hint)
+            actual = "an empty value" if self.value is None else str(self.value)[:80]
+        return WrongType(self.keys, f"expected {expected}, found {actual}", hint)
 
     def allow(self, *keys: str) -> None:
-        """Require a mapping that has no other keys."""
+        """Raise Invalid unless the value is a mapping whose keys are all among ``keys``."""
         for key in self._mapping():
             if key not in keys:
                 raise self[key].invalid(f"unknown key {key[:80]!r}", choices(key, keys))
 
     def named(self) -> dict[str, "Field"]:
-        """Return the entries of a mapping whose keys are names."""
+        """Return the entries of a mapping. Raises Invalid if a key is blank or contains control characters."""
         entries = {str(name): self[name] for name in self._mapping()}
         for name, entry in entries.items():
             if not name.strip() or CONTROL.search(name):
@@ -104,13 +104,16 @@ class Field:
         raise self.wrong_type("a list", hint)
 
     def text(self) -> str:
-        """Return any scalar as it was written."""
+        """Return a scalar of any type as the text that appears in the inventory."""
         if not isinstance(self.value, str | int | float | None):
             raise self.wrong_type("a string")
         return "" if self.value is None else str(self.value)
 
     def name(self) -> str:
-        """Return a name or a path: text without control characters. ``key: false`` is a mistake, not a file name."""
+        """Return the value as a name or path, rejecting control characters.
+
+        An unquoted boolean is rejected too, because ``key: false`` is unlikely to mean a file named "false".
+        """
         text = self.text()
         if isinstance(self.value, Unquoted | bool) and text.lower() in ("true", "false"):
             raise self.wrong_type("a string", "put the value in quotes, or remove the key to use the default")
@@ -119,36 +122,36 @@ class Field:
         return text
 
     def argument(self) -> str:
-        """Return an argument for a program."""
+        """Return the value as a command-line argument. Numbers and booleans must be quoted."""
         if not isinstance(self.value, str) or isinstance(self.value, Unquoted):
-            raise self.wrong_type("a string", "put it in quotes")
+            raise self.wrong_type("a string", "put the value in quotes")
         if re.search("[\0\ud800-\udfff]", self.value):
-            raise self.invalid("contains a character that no program can receive")
+            raise self.invalid("the value contains a character that is not allowed in a command-line argument")
         return str(self.value)
 
     def choice(self, known: Collection[str], default: str = "") -> str:
-        """Return one of ``known``."""
+        """Return the value, or ``default`` if it is unset. Raises Invalid if the result is not in ``known``."""
         text = self.text() or default
         if text not in known:
             raise self.invalid(f"unknown value {text[:80]!r}", choices(text, known))
         return text
 
     def boolean(self) -> bool:
-        """Return a boolean in any common spelling; False if unset."""
+        """Parse the value as a boolean, accepting all common spellings. Return False if it is unset."""
         word = self.value.lower() if isinstance(self.value, str) else None
         if not self.unset and word not in (*_TRUE, *_FALSE):
-            raise self.wrong_type("true or false", "yes, no, on, off, 1 and 0 work too")
+            raise self.wrong_type("true or false", "yes, no, on, off, 1 and 0 are also accepted")
         return word in _TRUE
 
     def integer(self) -> int:
-        """Return a whole number; 0 if unset. A leading zero does not make it octal."""
+        """Parse the value as an integer, or return 0 if it is unset. A leading zero does not mean octal."""
         if self.unset:
             return 0
         if isinstance(self.value, Unquoted | int):
             for base in (10, 0):
                 with contextlib.suppress(ValueError):
                     return int(str(self.value).replace("_", ""), base)
-        raise self.wrong_type("a whole number", "write digits, without quotes")
+        raise self.wrong_type("a whole number", "write the number in digits, without quotes")
 
     def _mapping(self) -> dict[str, object]:
         if isinstance(self.value, dict):

@@ -1,4 +1,4 @@
-"""Which inventory is meant: requorum's own file, Ansible's, or plain host names."""
+"""Locate and open the inventory: a ``requorum.yaml``, an Ansible inventory, or the host names in ``--hosts``."""
 
 import difflib
 import os
@@ -11,7 +11,7 @@ from requorum.deployments.systemd.values import NamedUnit
 from requorum.errors import UsageError
 from requorum.hosts.ssh.address import Address
 from requorum.inventory import ansible_hooks, detect, hooks, owners
-from requorum.inventory import inventory as own
+from requorum.inventory import inventory as native
 from requorum.inventory.ansible import inventory as ansible
 from requorum.inventory.ansible import settings
 from requorum.inventory.fields import CONTROL, Field, Invalid
@@ -29,31 +29,35 @@ _ACCEPTED = "requorum_accepted"
 def open_inventory(
     path: Path | None, hosts: str = "", *, user: str = "", key: str = "", cluster: str = ""
 ) -> Inventory:
-    """The hosts that were named, the inventory that was, or the one that lies here. ``user`` and ``key`` are for hosts of which
-    it does not say them, as with Ansible. ``cluster``: another than the main one that runs on these hosts."""
+    """Open the inventory at ``path``, or the default inventory in the current directory.
+
+    - ``hosts``: comma-separated host names. They filter the inventory at ``path``, or replace it if ``path`` is None.
+    - ``user``, ``key``: the ssh user and private key for hosts that do not set their own, as in Ansible.
+    - ``cluster``: the etcd cluster to select if the hosts run several. The default is the main cluster.
+    """
     if hosts and path is None:
-        found = _plain(hosts, user, key)
+        inventory = _plain(hosts, user, key)
     else:
-        found = _open(path, {name: word for name, word in zip(_TYPED, (user, key), strict=True) if word})
-        found = _only(found, hosts) if hosts else found
-        # Not resolved: Ansible reads the group_vars beside a symbolic link, not those beside its target.
-        named = str(path.absolute() if path else found.path)
-        origin = hooks.Origin(path=named, user=user, key=key and os.path.abspath(os.path.expanduser(key)))
-        found = replace(found, after_recovery=replace(found.after_recovery, origin=origin))
+        inventory = _open(path, {name: value for name, value in zip(_TYPED, (user, key), strict=True) if value})
+        inventory = _only(inventory, hosts) if hosts else inventory
+        # Do not resolve the path: Ansible reads the group_vars next to a symbolic link, not next to its target.
+        origin_path = str(path.absolute() if path else inventory.path)
+        origin = hooks.Origin(path=origin_path, user=user, key=key and os.path.abspath(os.path.expanduser(key)))
+        inventory = replace(inventory, after_recovery=replace(inventory.after_recovery, origin=origin))
     if cluster:
-        return found if cluster == found.cluster else own.of_another(found, cluster)
-    beside = tuple(
-        f"these hosts run another cluster, {name}, which is not looked at now: --cluster {quote(name)}"
-        for name in found.others
+        return inventory if cluster == inventory.cluster else native.of_another(inventory, cluster)
+    cluster_notes = tuple(
+        (f"these hosts also run the {name} cluster, which is not included; use `--cluster {quote(name)}` to select it")
+        for name in inventory.others
     )
-    return replace(found, notes=(*found.notes, *beside))
+    return replace(inventory, notes=(*inventory.notes, *cluster_notes))
 
 
 def host_names(path: Path | None) -> list[str]:
-    """The hosts of an inventory by its files alone: Ansible, whose plugins may call anybody, is not asked."""
+    """Return an inventory's host names without running Ansible, whose plugins might access the network."""
     path = _named(path)
     if tree := detect.own_tree(path):
-        return [host.name for host in own.from_tree(tree, path).hosts]
+        return [host.name for host in native.from_tree(tree, path).hosts]
     return [host.name for host in kubespray_hosts(ansible.load(path, use_ansible=False))]
 
 
@@ -64,23 +68,23 @@ def _named(path: Path | None) -> Path:
             owners.must_be_own(path)
     if path is None:
         raise UsageError(
-            "no inventory was named",
-            hint="name one with -i FILE or hosts with --hosts A,B,C, or give data dirs: requorum survey DIR…",
+            "no inventory was specified",
+            hint="use `-i FILE` or `--hosts A,B,C`, or run `requorum survey DIR…` to read local data dirs",
         )
     if not os.path.lexists(path) and os.access(path.parent, os.X_OK):
-        raise UsageError(f"{path}: No such file or directory", hint="name the inventory with -i FILE")
+        raise UsageError(f"{path}: No such file or directory", hint="specify the inventory with `-i FILE`")
     return path
 
 
-def _open(path: Path | None, typed: Mapping[str, str]) -> Inventory:
+def _open(path: Path | None, login_vars: Mapping[str, str]) -> Inventory:
     path = _named(path)
     tree = detect.own_tree(path)
     if tree is None:
-        return _of_ansible(path, typed)
-    found = own.from_tree(tree, path)
-    login = [typed.get(name, "") for name in _TYPED]
-    hosts, workers = (tuple(_with(host, *login) for host in some) for some in (found.hosts, found.workers))
-    return replace(found, hosts=hosts, workers=workers)
+        return _of_ansible(path, login_vars)
+    inventory = native.from_tree(tree, path)
+    login = [login_vars.get(name, "") for name in _TYPED]
+    hosts, workers = (tuple(_with(host, *login) for host in group) for group in (inventory.hosts, inventory.workers))
+    return replace(inventory, hosts=hosts, workers=workers)
 
 
 def _with(host: Host, user: str, key: str) -> Host:
@@ -89,38 +93,40 @@ def _with(host: Host, user: str, key: str) -> Host:
     return replace(host, address=replace(host.address, user=host.address.user or user, key=host.address.key or key))
 
 
-def _of_ansible(path: Path, typed: Mapping[str, str]) -> Inventory:
-    """The etcd and control-plane hosts of an Ansible inventory; its folder's name is the cluster's."""
-    read = ansible.load_with_groups(path, DERIVED_GROUPS)
-    configured = settings.load(os.environ, Path.cwd())
-    hosts = kubespray_hosts(read, {**configured.ways, **typed})
+def _of_ansible(path: Path, login_vars: Mapping[str, str]) -> Inventory:
+    """Convert an Ansible inventory to an Inventory. The cluster is named after the inventory's directory."""
+    parsed = ansible.load_with_groups(path, DERIVED_GROUPS)
+    ansible_settings = settings.load(os.environ, Path.cwd())
+    hosts = kubespray_hosts(parsed, {**ansible_settings.ways, **login_vars})
     if not any("etcd" in host.roles for host in hosts):
-        near = difflib.get_close_matches("etcd", {group for host in read.hosts for group in host.groups}, n=1)
+        closest = difflib.get_close_matches("etcd", {group for host in parsed.hosts for group in host.groups}, n=1)
         raise UsageError(
-            f"{path}: no host is in the group etcd" + (f" (is {near[0]!r} meant to be it?)" if near else ""),
-            hint="Kubespray's inventories have that group; otherwise name the hosts: --hosts A,B,C",
+            f"{path}: no host is in the 'etcd' group"
+            + (f" (is {closest[0]!r} a misspelling of 'etcd'?)" if closest else ""),
+            hint="list the members in an 'etcd' group, as Kubespray does, or use `--hosts A,B,C` instead of "
+            "the inventory",
         )
-    folder = path.resolve() if path.is_dir() else path.resolve().parent
-    name = "".join(char if char.isalnum() or char in "-_." else "-" for char in folder.name) or "etcd"
+    directory = path.resolve() if path.is_dir() else path.resolve().parent
+    name = "".join(char if char.isalnum() or char in "-_." else "-" for char in directory.name) or "etcd"
     notes = [f"{host.name}: {note}" for host in hosts for note in host.notes]
-    notes += [configured.note] if configured.note else []
+    notes += [ansible_settings.note] if ansible_settings.note else []
     others = (
         {_EVENTS: NamedUnit(unit="etcd-events.service")}
         if any(host.etcd_events_cluster_enabled for host in hosts)
         else {}
     )
-    written = next(filter(None, (host.variables.get(_ACCEPTED) for host in read.hosts)), None)
+    raw_accepted = next(filter(None, (host.variables.get(_ACCEPTED) for host in parsed.hosts)), None)
     try:
-        accepted = own.accepted_in(Field(written, (_ACCEPTED,)))
+        accepted = native.accepted_in(Field(raw_accepted, (_ACCEPTED,)))
     except Invalid as err:
         accepted = ()
-        notes.append(own.none_accepted(f"{path}: {err}"))
-    workers = kubespray_hosts(read, {**configured.ways, **typed}, workers=True)
+        notes.append(native.none_accepted(f"{path}: {err}"))
+    workers = kubespray_hosts(parsed, {**ansible_settings.ways, **login_vars}, workers=True)
     roles = {host.name: host.roles for host in (*hosts, *workers)}
     try:
         for host in (*hosts, *workers):
             _check_names(host)
-        declared = Field(ansible_hooks.declared(read), (hooks.ANSIBLE_VARIABLE,))
+        declared = Field(ansible_hooks.declared(parsed), (hooks.ANSIBLE_VARIABLE,))
         after_recovery = hooks.parse(declared, path, roles, name, others)
     except Invalid as err:
         raise UsageError(f"{path}: {err}", hint=err.hint) from err
@@ -130,7 +136,7 @@ def _of_ansible(path: Path, typed: Mapping[str, str]) -> Inventory:
         hosts=tuple(_host(host) for host in hosts),
         tools=None,
         snapshots=(),
-        notes=tuple(dict.fromkeys((*read.notes, *notes))),
+        notes=tuple(dict.fromkeys((*parsed.notes, *notes))),
         accepted=accepted,
         others=others,
         workers=tuple(map(_host, workers)),
@@ -177,24 +183,24 @@ def _address(host: KubesprayHost) -> Address:
 def _plain(hosts: str, user: str, key: str) -> Inventory:
     names = [name.strip() for name in hosts.split(",") if name.strip()]
     if not names or any(name.startswith("-") for name in names):
-        raise UsageError(f"--hosts {quote(hosts)} names no host")
+        raise UsageError(f"--hosts {quote(hosts)} is not a valid list of hosts")
     if any(map(CONTROL.search, names)):
         raise UsageError(f"--hosts {quote(hosts)} contains a control character", hint="separate the hosts with commas")
-    found = []
+    entries = []
     for name in names:
-        own_user, _, host = name.rpartition("@")
+        host_user, _, host = name.rpartition("@")
         local = host in ("localhost", "127.0.0.1")
-        address = Address(host=host, user=own_user or user, key=key, local=local)
-        found.append(Host(name=host, roles=_BOTH, etcd=NamedUnit(), address=address, assumed=True))
-    return Inventory(path=Path.cwd() / "--hosts", cluster="etcd", hosts=tuple(found), tools=None, snapshots=())
+        address = Address(host=host, user=host_user or user, key=key, local=local)
+        entries.append(Host(name=host, roles=_BOTH, etcd=NamedUnit(), address=address, assumed=True))
+    return Inventory(path=Path.cwd() / "--hosts", cluster="etcd", hosts=tuple(entries), tools=None, snapshots=())
 
 
 def _only(inventory: Inventory, hosts: str) -> Inventory:
-    wanted = {name.strip() for name in hosts.split(",") if name.strip()}
-    unknown = wanted - {host.name for host in (*inventory.hosts, *inventory.workers)}
+    names = {name.strip() for name in hosts.split(",") if name.strip()}
+    unknown = names - {host.name for host in (*inventory.hosts, *inventory.workers)}
     if unknown:
-        raise UsageError(f"{', '.join(sorted(unknown))}: not in {inventory.path}")
-    kept, workers = (
-        tuple(host for host in some if host.name in wanted) for some in (inventory.hosts, inventory.workers)
+        raise UsageError(f"hosts not found in {inventory.path}: {', '.join(sorted(unknown))}")
+    selected, workers = (
+        tuple(host for host in group if host.name in names) for group in (inventory.hosts, inventory.workers)
     )
-    return replace(inventory, hosts=kept, workers=workers)
+    return replace(inventory, hosts=selected, workers=workers)

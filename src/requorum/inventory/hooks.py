@@ -21,7 +21,12 @@ _EXAMPLE = "example: - {command: [kubectl, apply, -k, clusters/prod], run_on: lo
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Hook:
-    """One command. ``run_on`` is LOCAL, CONTROL_PLANE or a host's name. ``cluster`` is empty for the main cluster."""
+    """A command to run after a recovery or a startup.
+
+    - ``run_on``: LOCAL, CONTROL_PLANE or a host name.
+    - ``seconds``: the timeout.
+    - ``cluster``: the cluster that the hook belongs to, or an empty string for the main cluster.
+    """
 
     name: str
     command: tuple[str, ...]
@@ -32,7 +37,7 @@ class Hook:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Origin:
-    """The arguments that open an inventory again: its absolute path, ``--cluster``, ``--user`` and ``--private-key``."""
+    """The arguments needed to reopen an inventory: its absolute path, ``--cluster``, ``--user`` and ``--private-key``."""
 
     path: str
     cluster: str = ""
@@ -42,7 +47,7 @@ class Origin:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class AfterRecovery:
-    """The hooks of all clusters of an inventory. ``origin.cluster`` selects one cluster."""
+    """The after-recovery hooks of every cluster in an inventory. ``origin.cluster`` is the selected cluster."""
 
     origin: Origin = Origin(path="")
     declared: tuple[Hook, ...] = ()
@@ -56,9 +61,10 @@ class AfterRecovery:
 def parse(
     declared: Field, path: Path, roles: Mapping[str, Sequence[str]], main: str, others: Collection[str]
 ) -> AfterRecovery:
-    """Validate the list of hooks in the inventory ``path``; raises Invalid.
+    """Parse and validate the list of hooks from the inventory at ``path``. Raises Invalid.
 
-    ``roles`` are the roles of each host. ``main`` and ``others`` are the names of the clusters.
+    ``roles`` maps each host to its roles. ``main`` is the name of the main cluster, and ``others`` names the remaining
+    clusters.
     """
     if declared.unset:
         return AfterRecovery()
@@ -72,7 +78,7 @@ def parse(
 
 
 def as_written(hook: Hook) -> dict[str, object]:
-    """Return the inventory entry that :func:`parse` reads as this hook."""
+    """Convert a hook back to an inventory entry that :func:`parse` accepts."""
     entry = {"name": hook.name, "command": [*hook.command], "run_on": hook.run_on, "timeout": hook.seconds}
     return {**entry, **({"cluster": hook.cluster} if hook.cluster else {})}
 
@@ -83,15 +89,19 @@ def _hook(entry: Field, number: int, roles: Mapping[str, Sequence[str]], main: s
     entry.allow(*_KEYS)
     for key, value in entry.value.items():
         if value is None or value == "":  # an empty run_on must not send the command to this machine
-            raise entry[key].invalid("has no value", _EXAMPLE)
+            raise entry[key].invalid("the value cannot be empty", _EXAMPLE)
     command = _command(entry["command"])
     program = re.sub(r"[^A-Za-z0-9._-]", "", os.path.basename(command[0]))[:40]
     name = entry["name"].name() or f"{number}-{program}"
     if not _NAME.fullmatch(name):
-        raise entry["name"].invalid(f"{name[:80]!r} is not a valid name", "use up to 63 letters, digits and -_.")
+        raise entry["name"].invalid(
+            f"{name[:80]!r} is not a valid name", "use up to 63 letters, digits, hyphens, underscores and periods"
+        )
     run_on = entry["run_on"].choice((LOCAL, CONTROL_PLANE, *roles), LOCAL)
     if run_on == CONTROL_PLANE and not any(CONTROL_PLANE in host_roles for host_roles in roles.values()):
-        raise entry["run_on"].invalid("no host has the role control-plane", "add the role to a host, or name a host")
+        raise entry["run_on"].invalid(
+            "no host has the control-plane role", "add the role to a host, or set run_on to a host name"
+        )
     cluster = entry["cluster"].choice((main, *others), main)
     return Hook(
         name=name,
@@ -103,10 +113,10 @@ def _hook(entry: Field, number: int, roles: Mapping[str, Sequence[str]], main: s
 
 
 def _command(command: Field) -> tuple[str, ...]:
-    hint = "no shell reads it: write [kubectl, get, nodes], or [sh, -c, 'A && B']"
+    hint = "the command is not run in a shell; write it as [kubectl, get, nodes] or [sh, -c, 'A && B']"
     words = tuple(word.argument() for word in command.entries(hint))
     if not words or not words[0]:
-        raise command.invalid("must be a list of a program and its arguments", hint)
+        raise command.invalid("expected a list that contains a program and its arguments", hint)
     return words
 
 
@@ -118,5 +128,7 @@ def _seconds(timeout: Field) -> int:
     else:
         seconds = timeout.integer() if isinstance(timeout.value, Unquoted) else 0
     if not 0 < seconds <= MAX_SECONDS:
-        raise timeout.invalid(f"{timeout.text()[:80]!r} is not a duration from 1s to 1h", "use 90s, 10m or 1h")
+        raise timeout.invalid(
+            f"{timeout.text()[:80]!r} is not a duration between 1s and 1h", "use a value such as 90s, 10m or 1h"
+        )
     return seconds

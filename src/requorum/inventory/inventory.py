@@ -1,10 +1,10 @@
-"""The inventory: which hosts there are, what each is for, and how etcd is deployed there.
+"""The inventory: a cluster's hosts, their roles, and how etcd is deployed on each.
 
     schema: requorum/Inventory/v1
-    cluster: demo                     # default: the name of the folder that the file is in
-    tools: /opt/etcd                  # where etcd, etcdctl and etcdutl lie; default: the PATH
-    snapshots: [backups/monday.db]    # files to recover from when the disks do not suffice
-    clusters:                         # other etcds on the same hosts, each a cluster of its own: --cluster events
+    cluster: demo                     # default: the name of the file's directory
+    tools: /opt/etcd                  # the directory of etcd, etcdctl and etcdutl; default: search the PATH
+    snapshots: [backups/monday.db]    # backups to recover from if the disks are not enough
+    clusters:                         # other etcd clusters on the same hosts; select one with --cluster events
       events: {unit: etcd-events.service}
     after_recovery:                   # commands to run after recover and startup
       - {command: [kubectl, apply, -k, clusters/demo], timeout: 5m}
@@ -13,8 +13,8 @@
       cp1: {address: 192.168.0.160, etcd: {deployment: static-pod}}                 # etcd is a static pod (kubeadm)
       m1: {etcd: {deployment: process, config: m1/etcd.yaml}}                       # a plain process on this machine
 
-It names hosts and roles only: member names, URLs, directories and certificates come from each member's own
-configuration. Paths are relative to the file's folder.
+Member names, URLs, directories and certificates are read from each member's own configuration, not from the inventory.
+Paths are relative to the directory of the inventory file.
 """
 
 import datetime
@@ -41,9 +41,12 @@ _ACCEPTED_EXAMPLE = "write each entry as NAME: {date: 2026-12-01, reason: WHY}"
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Host:
-    """One host, its roles, how it is reached, and how etcd is deployed there; ``member`` where the inventory names it.
+    """A host in the inventory.
 
-    ``assumed``: nobody said what the host is for; one that has an API server and no etcd is no member.
+    - ``etcd``: how etcd is deployed on the host.
+    - ``member``: the etcd member name, if the inventory specifies it.
+    - ``assumed``: the roles are a guess, because the host came from ``--hosts``. Such a host is not treated as a member
+      if it has an API server and no etcd.
     """
 
     name: str
@@ -56,7 +59,7 @@ class Host:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Accepted:
-    """A warning of ``requorum check`` that the operator has decided to live with, on a ``date`` (ISO) and for a ``reason``."""
+    """A ``requorum check`` warning that the operator has accepted, with the ISO date and reason of that decision."""
 
     name: str
     date: str
@@ -65,9 +68,13 @@ class Accepted:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Inventory:
-    """The hosts of one cluster. ``tools`` is where to look for etcd's programs first, ``others`` how the etcds of other clusters
-    are deployed on the same hosts, by what each is called. ``workers`` have no other role: they are only switched off and on.
-    ``main`` is the inventory of the main cluster, where this is that of another."""
+    """The hosts and settings of one cluster.
+
+    - ``tools``: the directory to search first for etcd binaries.
+    - ``others``: the deployment of each other etcd cluster on the same hosts, by name.
+    - ``workers``: the hosts with only the worker role. They take part only in shutdown and startup.
+    - ``main``: the main cluster's inventory, or None if this is the main cluster.
+    """
 
     path: Path
     cluster: str
@@ -83,24 +90,27 @@ class Inventory:
 
     @property
     def folder(self) -> Path:
-        """The folder that the file is in."""
+        """The directory that contains the inventory file."""
         return self.path.parent
 
     @property
     def called(self) -> str:
-        """What ``--cluster`` calls it; empty for the main one."""
+        """The ``--cluster`` value that selects this cluster, or an empty string for the main cluster."""
         return self.cluster.removeprefix(f"{self.main.cluster}-") if self.main else ""
 
 
 def of_another(inventory: Inventory, name: str) -> Inventory:
-    """The same hosts, as those of another cluster that the inventory names; raises UsageError where it names none like that."""
+    """Return the inventory of another cluster on the same hosts. Raises UsageError if ``name`` is not defined."""
     if name not in inventory.others:
         known = ", ".join(inventory.others)
         raise UsageError(
-            f"{inventory.path}: it names no cluster {name!r} beside {inventory.cluster}",
-            hint=f"known: {known}"
+            f"{inventory.path}: cluster {name!r} is not defined; the main cluster is {inventory.cluster}",
+            hint=f"other clusters in the inventory: {known}"
             if known
-            else "a requorum.yaml may have more than one: clusters: {events: {unit: etcd-events.service}}",
+            else (
+                "define additional clusters in requorum.yaml, for example "
+                "`clusters: {events: {unit: etcd-events.service}}`"
+            ),
         )
     etcd = inventory.others[name]
     return replace(
@@ -117,32 +127,32 @@ def of_another(inventory: Inventory, name: str) -> Inventory:
 
 
 def neighbours(inventory: Inventory) -> dict[str, Inventory]:
-    """The other clusters on the same hosts, by what ``--cluster`` calls them."""
+    """Return the inventories of the other clusters on the same hosts, keyed by their ``--cluster`` value."""
     main = inventory.main or inventory
-    every = {main.cluster: main} | {name: of_another(main, name) for name in main.others}
-    return {name: one for name, one in every.items() if one.cluster != inventory.cluster}
+    clusters = {main.cluster: main} | {name: of_another(main, name) for name in main.others}
+    return {name: other for name, other in clusters.items() if other.cluster != inventory.cluster}
 
 
 def load(path: Path) -> Inventory:
-    """Read an inventory file; raises UsageError that names the line and the key."""
+    """Read a ``requorum.yaml`` file. Raises UsageError with the line and key of an invalid value."""
     with input_files.parsing(path):
         return from_tree(own_yaml.parse(input_files.decode(input_files.read(path))), path)
 
 
 def from_tree(tree: Node | None, path: Path) -> Inventory:
-    """Validate the parsed content of ``path``; raises UsageError that names the line and the key."""
+    """Build an Inventory from the YAML tree of ``path``. Raises UsageError with the line and key of an invalid value."""
 
     def located(err: Invalid) -> str:
         return f"{path}, line {own_yaml.line_of(tree, err.keys)}: {err}"
 
     try:
         with input_files.parsing(path):
-            top = Field(own_yaml.value_of(tree))
-            inventory = _inventory(top, path.resolve())
+            root = Field(own_yaml.value_of(tree))
+            inventory = _inventory(root, path.resolve())
     except Invalid as err:
         raise UsageError(located(err), hint=err.hint) from err
     try:
-        return replace(inventory, accepted=accepted_in(top["accepted"]))
+        return replace(inventory, accepted=accepted_in(root["accepted"]))
     except WrongType as err:
         raise UsageError(located(err), hint=_ACCEPTED_EXAMPLE) from err
     except Invalid as err:
@@ -150,39 +160,41 @@ def from_tree(tree: Node | None, path: Path) -> Inventory:
 
 
 def accepted_in(accepted: Field) -> tuple[Accepted, ...]:
-    """Return the warnings that an inventory accepts; raises Invalid."""
-    found = []
+    """Parse the inventory's accepted warnings. Raises Invalid if an entry is malformed."""
+    warnings = []
     for name, entry in accepted.named().items():
-        written, reason = entry["date"].text(), entry["reason"].text()
+        raw_date, reason = entry["date"].text(), entry["reason"].text()
         entry.allow("date", "reason")
         try:
-            date = datetime.date.fromisoformat(written)
+            date = datetime.date.fromisoformat(raw_date)
         except ValueError as err:
-            raise entry["date"].invalid("needs a date in the form YYYY-MM-DD") from err
+            raise entry["date"].invalid("expected a date in the form YYYY-MM-DD") from err
         if not reason:
-            raise entry.invalid("needs a reason")
-        found.append(Accepted(name=name, date=str(date), reason=reason))
-    return tuple(found)
+            raise entry.invalid("a reason is required")
+        warnings.append(Accepted(name=name, date=str(date), reason=reason))
+    return tuple(warnings)
 
 
 def none_accepted(problem: str) -> str:
-    """Return the note for a mistake in the accepted warnings that need not block a recovery."""
-    return f"no warning is accepted: {problem}; {_ACCEPTED_EXAMPLE}"
+    """Return the note that reports an invalid ``accepted`` entry. Such a mistake does not block a recovery."""
+    return f"the list of accepted warnings is ignored: {problem}; {_ACCEPTED_EXAMPLE}"
 
 
-def _inventory(top: Field, path: Path) -> Inventory:
-    top.allow("schema", "cluster", "clusters", "tools", "snapshots", "hosts", "accepted", hooks.KEY)
-    if top["schema"].unset:
-        raise top.invalid(f"missing schema: add 'schema: {SCHEMA}' as the first line")
-    top["schema"].choice([SCHEMA])
-    entries, directory = top["hosts"].named(), path.parent
+def _inventory(root: Field, path: Path) -> Inventory:
+    root.allow("schema", "cluster", "clusters", "tools", "snapshots", "hosts", "accepted", hooks.KEY)
+    if root["schema"].unset:
+        raise root.invalid(f"missing schema: add 'schema: {SCHEMA}' as the first line")
+    root["schema"].choice([SCHEMA])
+    entries, directory = root["hosts"].named(), path.parent
     if not entries:
-        raise top["hosts"].invalid("must name at least one host")
+        raise root["hosts"].invalid("at least one host is required")
     limits.HOSTS.check(len(entries))
-    cluster, others = top["cluster"].text() or directory.name, top["clusters"].named()
-    for name, entry in [(cluster, top["cluster"]), *others.items()]:
+    cluster, others = root["cluster"].text() or directory.name, root["clusters"].named()
+    for name, entry in [(cluster, root["cluster"]), *others.items()]:
         if not re.sub("[-_.]", "", name).isalnum():
-            raise entry.invalid(f"the cluster's name {name[:80]!r} has characters other than letters, digits and -_.")
+            raise entry.invalid(
+                f"cluster name {name[:80]!r} must consist of letters, digits, hyphens, underscores and periods"
+            )
     hosts = [_host(name, entry, directory) for name, entry in entries.items()]
     roles = {host.name: host.roles for host in hosts}
     return Inventory(
@@ -190,10 +202,10 @@ def _inventory(top: Field, path: Path) -> Inventory:
         cluster=cluster,
         hosts=tuple(host for host in hosts if host.roles != (WORKER,)),
         workers=tuple(host for host in hosts if host.roles == (WORKER,)),
-        tools=None if top["tools"].unset else _path(top["tools"], directory),
-        snapshots=tuple(_snapshot(entry, roles, directory) for entry in top["snapshots"].entries()),
+        tools=None if root["tools"].unset else _path(root["tools"], directory),
+        snapshots=tuple(_snapshot(entry, roles, directory) for entry in root["snapshots"].entries()),
         others={name: _deployment(entry, directory) for name, entry in others.items()},
-        after_recovery=hooks.parse(top[hooks.KEY], path, roles, cluster, others),
+        after_recovery=hooks.parse(root[hooks.KEY], path, roles, cluster, others),
     )
 
 
@@ -204,9 +216,9 @@ def _path(entry: Field, directory: Path) -> Path:
 
 
 def _snapshot(entry: Field, hosts: Collection[str], directory: Path) -> str:
-    """Return a local path, or ``HOST:PATH``."""
-    place = location(entry.name(), hosts)
-    return str(place if place.host and place.whole else _path(entry, directory))
+    """Return the location of a snapshot, either as a local path or as ``HOST:PATH``."""
+    snapshot = location(entry.name(), hosts)
+    return str(snapshot if snapshot.host and snapshot.whole else _path(entry, directory))
 
 
 def _host(name: str, entry: Field, directory: Path) -> Host:
@@ -217,25 +229,25 @@ def _host(name: str, entry: Field, directory: Path) -> Host:
     if not etcd.supervised and not over_ssh and (address.local or entry["local"].unset):
         address = HERE
     elif address.host.startswith("-"):
-        raise entry["address"].invalid(f"{address.host!r} is not an address")
+        raise entry["address"].invalid(f"{address.host!r} is not a valid address")
     return Host(name=name, roles=roles, etcd=etcd, address=address)
 
 
 def _deployment(entry: Field, directory: Path) -> Named:
-    named = NAMED[entry["deployment"].choice(NAMED, "systemd")]
-    entry.allow("deployment", *named.keys)
+    spec = NAMED[entry["deployment"].choice(NAMED, "systemd")]
+    entry.allow("deployment", *spec.keys)
     try:
-        return named.read({key: entry[key].name() for key in named.keys}, directory)
+        return spec.read({key: entry[key].name() for key in spec.keys}, directory)
     except ValueError as err:
-        raise entry[named.keys[0]].invalid(str(err)) from err  # only the first key has further rules
+        raise entry[spec.keys[0]].invalid(str(err)) from err  # only the first key has further rules
     except RuntimeError as err:
-        raise entry.invalid("a path starts with ~ and the name of an unknown user") from err
+        raise entry.invalid("cannot expand ~USER in a path: the user does not exist") from err
 
 
 def _address(name: str, entry: Field) -> Address:
     port = entry["port"].integer()
     if not 0 <= port < 1 << 16:
-        raise entry["port"].invalid("must be from 1 to 65535")
+        raise entry["port"].invalid("the port must be between 1 and 65535")
     return Address(
         host=entry["address"].name() or name,
         local=entry["local"].boolean(),

@@ -1,4 +1,4 @@
-"""What a Kubespray inventory says of the hosts of etcd and of the control plane: how to reach them, how etcd runs there."""
+"""Extract each host's roles, connection settings and etcd deployment from a Kubespray inventory."""
 
 import functools
 import re
@@ -27,7 +27,7 @@ DERIVED_GROUPS = {
     "no_floating": ("no-floating",),
     "k8s_cluster": ("k8s-cluster", "kube_control_plane", "kube-master", *WORKERS),
 }
-"""Kubespray fills these groups at run time (roles/dynamic_groups), so their variables apply to the hosts too."""
+"""The groups that Kubespray populates at run time (roles/dynamic_groups). Their variables also apply to the hosts."""
 SECRETS = {
     *(f"ansible_{use}{word}" for use in ("", "ssh_", "become_", "sudo_", "su_") for word in ("pass", "password")),
     *(f"ansible_{use}{word}" for use in ("", "ssh_") for word in ("private_key", "private_key_passphrase")),
@@ -35,18 +35,19 @@ SECRETS = {
 SSH_ARGUMENTS = ("ansible_ssh_args", "ansible_ssh_common_args", "ansible_ssh_extra_args")
 BASTION = "bastion"
 OWN_WAY = re.compile(r"-[JF]|(-o)?\s*(?i:Proxy(Jump|Command))\b")
-"""A word of ssh's arguments that says how to get there."""
+"""A pattern for ssh arguments that set their own route to a host: -J, -F, ProxyJump and ProxyCommand."""
 NO_WAYS: Mapping[str, str] = {}
 TRUE = ("true", "yes", "on", "1", "y", "t")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class KubesprayHost:
-    """One host. Strings are empty, and ``port`` is 0, where the inventory says nothing.
+    """A host in a Kubespray inventory. Unset strings are empty, and an unset ``port`` is 0.
 
-    ``become`` is what the inventory says; Kubespray's operators mostly say it on the command line (``-b``).
-    ``ssh_arguments`` are those for ssh itself, in the order in which Ansible passes them. ``bastion``: the host that Kubespray
-    goes through. Passwords are not kept: ``notes`` says which are set, and which values only Ansible could work out.
+    - ``become``: the inventory's setting. Most Kubespray users pass ``-b`` on the command line instead.
+    - ``ssh_arguments``: extra ssh arguments, in the order in which Ansible passes them.
+    - ``bastion``: the jump host that Kubespray connects through.
+    - ``notes``: messages about values that only Ansible can evaluate, and about passwords, which are not kept.
     """
 
     name: str
@@ -74,8 +75,10 @@ class KubesprayHost:
 def kubespray_hosts(
     inventory: AnsibleInventory, ways: Mapping[str, str] = NO_WAYS, *, workers: bool = False
 ) -> tuple[KubesprayHost, ...]:
-    """The hosts of etcd and of the control plane, sorted by name. ``ways``: the variables that say how a host is reached, where
-    it has none of its own. ``workers``: the nodes that are neither, instead."""
+    """Return the etcd and control-plane hosts, sorted by name. With ``workers``, return the other nodes instead.
+
+    ``defaults`` supplies the connection variables that a host does not set.
+    """
     bastion = next((_host(host, (), ways) for host in inventory.hosts if BASTION in (host.name, *host.groups)), None)
     hosts = [
         _host(host, roles, ways)
@@ -86,7 +89,7 @@ def kubespray_hosts(
 
 
 def _behind(bastion: KubesprayHost, host: KubesprayHost) -> KubesprayHost:
-    """A host that is reached through the bastion, unless it is that one, or its arguments say another way."""
+    """Route a host through the bastion, unless it is the bastion, is local, or sets its own route in ssh arguments."""
     if host.name == bastion.name or host.connection == "local" or any(map(OWN_WAY.match, host.ssh_arguments)):
         return host
     key = bastion.private_key_file or host.private_key_file
@@ -102,50 +105,53 @@ def _roles(host: AnsibleHost) -> tuple[str, ...]:
 
 @dataclass(slots=True)
 class _Asked:
-    """A host's variables as they are asked for, and what could not be answered."""
+    """A reader for one host's variables that records a note for each value it cannot use."""
 
     host: AnsibleHost
     ways: Mapping[str, str]
     notes: list[str] = field(default_factory=list)
 
     def text(self, *names: str) -> str:
-        """The last of some variables that is set: of two names for one thing, Ansible lets the older one win."""
-        found = self.ways.get(names[0], "")
+        """Return the value of the last variable in ``names`` that is set.
+
+        List legacy aliases last, because Ansible gives them precedence.
+        """
+        result = self.ways.get(names[0], "")
         for name in names:
             value = self.host.variables.get(name)
             if value is None:
                 continue
             text = resolve(value, self.host)
             if text is not None:
-                found = text
+                result = text
             elif isinstance(value, Vaulted):
                 self.notes.append(f"{name} is encrypted with ansible-vault")
             else:
-                self.notes.append(f"{name} is set to what only Ansible can work out")
-        return found
+                self.notes.append(f"{name} is ignored because only Ansible can evaluate it")
+        return result
 
-    def read(self, read: Callable[[str], T], otherwise: T, *names: str) -> T:
-        """A variable in another form, or ``otherwise`` where it is not set or has not that form."""
+    def read(self, read: Callable[[str], T], default: T, *names: str) -> T:
+        """Return a variable's value converted with ``convert``, or ``default`` if it is unset or invalid."""
         text = self.text(*names)
         try:
-            return read(text) if text else otherwise
+            return read(text) if text else default
         except ValueError:
-            self.notes.append(f"{names[0]} cannot be used as it is: {text[:80]!r}")
-            return otherwise
+            self.notes.append(f"{names[0]} is ignored because its value is invalid: {text[:80]!r}")
+            return default
 
     def true(self, name: str) -> bool:
-        """Return a boolean that Ansible converts from words such as ``yes``."""
+        """Return whether a variable is set to one of Ansible's spellings of true, such as ``yes``."""
         return self.text(name).strip().lower() in TRUE
 
     def condition(self, name: str) -> bool:
-        """Return a variable that Kubespray tests without ``| bool``.
+        """Return the truth value of a variable that Kubespray tests without ``| bool``.
 
-        What Kubespray makes of a string such as "false" depends on Ansible's version: 2.17 treats it as true, and 2.19 rejects
-        it. Such a string counts as false here, with a note.
+        The effect of a string such as "false" depends on the Ansible version: 2.17 treats it as true, and 2.19 rejects
+        it. This method treats such a string as false and records a note.
         """
-        written = self.host.variables.get(name)
-        value = evaluate(written, self.host)
-        if value is None and written is not None:
+        raw = self.host.variables.get(name)
+        value = evaluate(raw, self.host)
+        if value is None and raw is not None:
             self.notes.append(f"{name} is encrypted or a complex template; requorum assumes that it is false")
         if not value or value == "False":
             return False
@@ -158,34 +164,34 @@ class _Asked:
         return True
 
 
-def _host(host: AnsibleHost, roles: tuple[str, ...], ways: Mapping[str, str]) -> KubesprayHost:
-    asked = _Asked(host, ways)
-    nothing: tuple[str, ...] = ()
-    arguments = [asked.read(_words, nothing, name) for name in SSH_ARGUMENTS]
-    kubeadm = asked.true("etcd_kubeadm_enabled")  # how Kubespray wrote it before 2.19
-    made = KubesprayHost(
+def _host(host: AnsibleHost, roles: tuple[str, ...], defaults: Mapping[str, str]) -> KubesprayHost:
+    variables = _Asked(host, defaults)
+    no_arguments: tuple[str, ...] = ()
+    arguments = [variables.read(_words, no_arguments, name) for name in SSH_ARGUMENTS]
+    kubeadm = variables.true("etcd_kubeadm_enabled")  # used by Kubespray before 2.19
+    result = KubesprayHost(
         name=host.name,
         roles=roles,
-        etcd_member_name=asked.text("etcd_member_name"),
-        address=asked.text("ansible_host", "ansible_ssh_host") or host.name,
-        port=asked.read(_port, 0, "ansible_port", "ansible_ssh_port"),
-        user=asked.text("ansible_user", "ansible_ssh_user"),
-        connection=re.sub(r"^ansible\.(builtin|legacy)\.", "", asked.text("ansible_connection")) or "ssh",
-        become=asked.true("ansible_become"),
-        become_method=asked.text("ansible_become_method"),
-        become_user=asked.text("ansible_become_user"),
-        private_key_file=asked.text("ansible_private_key_file", "ansible_ssh_private_key_file"),
-        ssh_arguments=tuple(word for some in arguments for word in some),
-        python=asked.text("ansible_python_interpreter"),
-        etcd_deployment_type=asked.text("etcd_deployment_type") or ("kubeadm" if kubeadm else ""),
-        etcd_data_dir=asked.text("etcd_data_dir"),
-        etcd_config_dir=asked.text("etcd_config_dir"),
-        etcd_events_cluster_enabled=asked.condition("etcd_events_cluster_enabled"),
-        bin_dir=asked.text("bin_dir"),
+        etcd_member_name=variables.text("etcd_member_name"),
+        address=variables.text("ansible_host", "ansible_ssh_host") or host.name,
+        port=variables.read(_port, 0, "ansible_port", "ansible_ssh_port"),
+        user=variables.text("ansible_user", "ansible_ssh_user"),
+        connection=re.sub(r"^ansible\.(builtin|legacy)\.", "", variables.text("ansible_connection")) or "ssh",
+        become=variables.true("ansible_become"),
+        become_method=variables.text("ansible_become_method"),
+        become_user=variables.text("ansible_become_user"),
+        private_key_file=variables.text("ansible_private_key_file", "ansible_ssh_private_key_file"),
+        ssh_arguments=tuple(word for words in arguments for word in words),
+        python=variables.text("ansible_python_interpreter"),
+        etcd_deployment_type=variables.text("etcd_deployment_type") or ("kubeadm" if kubeadm else ""),
+        etcd_data_dir=variables.text("etcd_data_dir"),
+        etcd_config_dir=variables.text("etcd_config_dir"),
+        etcd_events_cluster_enabled=variables.condition("etcd_events_cluster_enabled"),
+        bin_dir=variables.text("bin_dir"),
         notes=(),
     )
-    secrets = [f"{name} is set; it is not used" for name in sorted(host.variables.keys() & SECRETS)]
-    return replace(made, notes=tuple(dict.fromkeys((*asked.notes, *secrets))))
+    secrets = [f"{name} is set, but requorum does not use it" for name in sorted(host.variables.keys() & SECRETS)]
+    return replace(result, notes=tuple(dict.fromkeys((*variables.notes, *secrets))))
 
 
 @functools.lru_cache(maxsize=64)

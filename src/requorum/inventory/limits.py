@@ -1,4 +1,4 @@
-"""The limits on inventories, beyond each file's size and nesting. docs/reference/limits.md explains them."""
+"""Limits on inventories, in addition to the size and nesting limits of each file. See docs/reference/limits.md."""
 
 from dataclasses import dataclass
 
@@ -7,7 +7,7 @@ from requorum.input_files import OverLimit
 
 @dataclass(frozen=True, slots=True)
 class Limit:
-    """The maximum number of ``unit``."""
+    """An upper bound on a count. ``unit`` names the counted items in the error message."""
 
     maximum: int
     unit: str
@@ -26,19 +26,19 @@ class Budget:
     spent: int = 0
 
     def spend(self, count: int) -> None:
-        """Add to the total before doing the work; raises OverLimit."""
+        """Add ``count`` to the total, and raise OverLimit if it exceeds the limit. Call this before doing the work."""
         self.spent += count
         self.limit.check(self.spent)
 
 
 HOSTS = Limit(50_000, "hosts")
 MEMBERSHIPS = Limit(500_000, "group memberships")
-VARIABLES = Limit(10_000_000, "variables over all hosts")
+VARIABLES = Limit(10_000_000, "variables across all hosts")
 YAML_VALUES = Limit(2_000_000, "YAML values, with aliases expanded")
 INI_LINE = Limit(100_000, "characters in a line")
 RANGE_PATTERN = Limit(1_000, "characters in a host pattern with ranges")
 DIRECTORY_ENTRIES = Limit(50_000, "directory entries")
-DIRECTORY_BYTES = Limit(64 << 20, "bytes in all files")
+DIRECTORY_BYTES = Limit(64 << 20, "bytes across all files")
 CONFIG_LINES = Limit(20_000, "lines")
 CONFIG_LINE = Limit(10_000, "characters in a line")
 CONFIG_BYTES = 1 << 20

@@ -12,7 +12,7 @@ from requorum.inventory.yaml_tree import CORE, ListNode, MapNode, Node, ScalarNo
 
 _MAX_SLOW_CHARACTERS = 512 << 10
 _MISREAD_BY_1_1 = re.compile(r"[\[{,]\s*:\S|(?<!\S)&[\w-]+[:?%@`]")
-"""YAML 1.1 takes these marks for syntax. In YAML 1.2 they are part of a scalar or an anchor."""
+"""A pattern for punctuation that is syntax in YAML 1.1, but part of a scalar or an anchor in YAML 1.2."""
 _NULL = ("", "~", "null", "Null", "NULL")
 _NOT_A_STRING = re.compile(
     r"true|True|TRUE|false|False|FALSE|\.(?:nan|NaN|NAN)"
@@ -23,7 +23,7 @@ _TAGS = ("", *(CORE + name for name in ("map", "seq", "str", "int", "float", "bo
 
 
 def parse(text: str) -> Node | None:
-    """Parse a file; raises Malformed. The slow YAML 1.2 parser is used only for syntax that libyaml lacks."""
+    """Parse YAML text, or raise Malformed. The slow YAML 1.2 parser is used only for syntax that libyaml lacks."""
     if len(text) > _MAX_SLOW_CHARACTERS:
         return yaml_tree.parse(text)
     try:
@@ -39,7 +39,7 @@ def parse(text: str) -> Node | None:
 
 
 def value_of(node: Node | None, keys: Keys = ()) -> object:
-    """Return a tree as dicts, lists, strings and None; raises Malformed."""
+    """Convert a YAML tree to dicts, lists, strings and None. Raises Malformed for an invalid tag or key."""
     if node is None:
         return None
     if node.tag not in _TAGS:
@@ -74,7 +74,7 @@ def _mapping(node: MapNode, keys: Keys) -> dict[str, object]:
 
 
 def line_of(node: Node | None, keys: Keys) -> int:
-    """Return the line of the last of ``keys`` that the file contains."""
+    """Return the line number of the value at the path ``keys``, or of its nearest ancestor if it is missing."""
     line = node.line if node else 1
     for key in keys:
         if isinstance(node, ListNode) and isinstance(key, int):
@@ -103,7 +103,7 @@ class _Dumper(yaml.SafeDumper):
 
 
 def dump(data: object) -> str:
-    """Return YAML whose strings read back unchanged, in both YAML 1.1 and 1.2."""
+    """Serialize ``data`` as YAML, quoting strings so that both YAML 1.1 and 1.2 read them back unchanged."""
     return yaml.dump(
         data, Dumper=_Dumper, default_flow_style=None, sort_keys=False, allow_unicode=True, width=sys.maxsize
     )

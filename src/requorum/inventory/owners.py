@@ -1,7 +1,7 @@
-"""Whose a file is that is read because it lies here, and not because somebody named it.
+"""Check the ownership and permissions of files that are discovered automatically, not specified by the operator.
 
-An inventory says which programs run on this machine (``tools``, ``ssh_args``). In a folder where others write, anybody could have
-left one.
+An inventory controls which programs run on this machine (``tools``, ``ssh_args``). Another user could plant one in a
+shared directory.
 """
 
 import grp
@@ -15,36 +15,36 @@ from requorum.shellwords import quote
 
 
 def must_be_own(path: Path) -> None:
-    """Raise Refused unless a file is the operator's own."""
-    if why := why_not_own(path):
+    """Raise Refused if a user other than the operator or root could have written the inventory file."""
+    if reason := why_not_own(path):
         raise Refused(
-            f"./{path.name} is not taken by default: {why}, and an inventory says what runs on this machine",
+            f"./{path.name} was not loaded automatically: {reason}, and an inventory can run commands on this machine",
             code="inventory-not-trusted",
             changed="nothing was changed",
-            hint=f"read it; if it is yours, name it: -i {quote(path.name)}",
+            hint=f"review the file; if you trust it, pass it explicitly with `-i {quote(path.name)}`",
         )
 
 
 def why_not_own(path: Path) -> str:
-    """Who else could have written a file, itself or by the folder that it lies in; empty where nobody could."""
-    places = dict.fromkeys((path, path.resolve(), path.resolve().parent, path.absolute().parent))
-    return next((f"{place} {why}" for place in places if (why := _why_not(place))), "")
+    """Return how another user could modify a file or its directory, or an empty string if no other user could."""
+    targets = dict.fromkeys((path, path.resolve(), path.resolve().parent, path.absolute().parent))
+    return next((f"{target} {problem}" for target in targets if (problem := _why_not(target))), "")
 
 
 def _why_not(path: Path) -> str:
-    """What lets somebody else write a file or a folder; empty where nothing does."""
+    """Return the ownership or permission problem that lets another user write to ``path``, or an empty string."""
     info = path.stat()
     if info.st_uid not in _operator():
-        return f"belongs to {_name(info.st_uid)}"
+        return f"is owned by {_name(info.st_uid)}"
     if info.st_mode & stat.S_IWOTH:
-        return "can be written by anybody"
+        return "is world-writable"
     if info.st_mode & stat.S_IWGRP and not _is_private(info.st_gid, info.st_uid):
-        return f"can be written by its group ({info.st_gid})"
+        return f"is group-writable (gid {info.st_gid})"
     return ""
 
 
 def _operator() -> set[int]:
-    """Who the operator may be: this user, root, and who became root by sudo."""
+    """Return the trusted user IDs: the current user, root, and the user who became root through sudo."""
     ids = {0, os.geteuid()}
     if os.geteuid() == 0 and os.environ.get("SUDO_UID", "").isdigit():
         ids.add(int(os.environ["SUDO_UID"]))
@@ -52,7 +52,10 @@ def _operator() -> set[int]:
 
 
 def _is_private(gid: int, uid: int) -> bool:
-    """Whether a group is a user's own, of the same name and with nobody else in it, as Debian and Red Hat make them."""
+    """Return whether ``gid`` is the user's private group, as created by Debian and Red Hat.
+
+    Such a group has the user's name and no other members.
+    """
     try:
         group, user = grp.getgrgid(gid), pwd.getpwuid(uid)
     except KeyError:

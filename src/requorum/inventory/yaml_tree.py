@@ -19,7 +19,7 @@ _CHARACTERS_PER_VALUE = 100
 
 @dataclass(slots=True, eq=False)
 class ScalarNode:
-    """A scalar. It is ``plain`` if it has neither quotes nor a tag, so that its text decides its type."""
+    """A YAML scalar. It is ``plain`` if it has no quotes and no tag, in which case its type is inferred from its text."""
 
     line: int
     tag: str
@@ -29,7 +29,7 @@ class ScalarNode:
 
 @dataclass(slots=True, eq=False)
 class ListNode:
-    """A sequence."""
+    """A YAML sequence."""
 
     line: int
     tag: str
@@ -38,7 +38,7 @@ class ListNode:
 
 @dataclass(slots=True, eq=False)
 class MapNode:
-    """A mapping, with repeated keys and merge keys as written."""
+    """A YAML mapping that preserves duplicate keys and merge keys."""
 
     line: int
     tag: str
@@ -49,13 +49,13 @@ Node = ScalarNode | ListNode | MapNode
 
 
 def parse(text: str) -> Node | None:
-    """Parse one document with PyYAML, as Ansible does; raises Malformed. Return None for an empty file."""
+    """Parse one document with PyYAML, as Ansible does. Return None if it is empty, and raise Malformed if invalid."""
     try:
         return _Composer(yaml.parse(text, _LOADER), unique_anchors=True).document()
     except yaml.reader.ReaderError as err:
         character = chr(err.character)
         line = text.count("\n", 0, text.find(character)) + 1
-        raise Malformed(f"not YAML: the character {character!r} is not allowed", line) from err
+        raise Malformed(f"invalid YAML: the character {character!r} is not allowed", line) from err
     except Malformed:
         raise
     except (yaml.YAMLError, ValueError, OverflowError) as err:
@@ -63,7 +63,7 @@ def parse(text: str) -> Node | None:
 
 
 def parse_1_2(text: str) -> Node | None:
-    """Parse one document in YAML 1.2 syntax; raises Malformed. This parser is much slower than libyaml."""
+    """Parse one YAML 1.2 document, or raise Malformed. This parser is much slower than libyaml."""
     from ruamel.yaml import YAML
     from ruamel.yaml.error import YAMLError
 
@@ -71,7 +71,7 @@ def parse_1_2(text: str) -> Node | None:
         return _Composer(YAML(typ="safe", pure=True).parse(text), unique_anchors=False).document()
     except Malformed:
         raise
-    except (YAMLError, ValueError, OverflowError, AssertionError) as err:  # it asserts the %YAML version
+    except (YAMLError, ValueError, OverflowError, AssertionError) as err:  # ruamel asserts the %YAML version
         raise _syntax_error(err) from err
 
 
@@ -81,23 +81,23 @@ def is_merge(key: Node) -> bool:
 
 
 def merged(node: MapNode) -> Iterator[MapNode]:
-    """Yield the mappings that ``node`` includes with ``<<``, weakest first; raises Malformed."""
+    """Yield the mappings that ``node`` merges with ``<<``, lowest precedence first. Raises Malformed."""
     for key, value in node.pairs:
         if is_merge(key):
             for source in reversed(value.items) if isinstance(value, ListNode) else [value]:
                 if not isinstance(source, MapNode):
-                    raise Malformed("<< must refer to a mapping", key.line)
+                    raise Malformed("the merge key '<<' must refer to a mapping", key.line)
                 yield source
 
 
 def _syntax_error(err: Exception) -> Malformed:
     mark = getattr(err, "problem_mark", None)
     problem = getattr(err, "problem", None) or " ".join(str(err).split())[:200]
-    return Malformed(f"not YAML: {problem}", mark.line + 1 if mark else 0)
+    return Malformed(f"invalid YAML: {problem}", mark.line + 1 if mark else 0)
 
 
 class _Composer:
-    """Build nodes from the events of PyYAML or ruamel.yaml, whose classes have the same names and fields."""
+    """A tree builder for the events of PyYAML or ruamel.yaml, whose event classes have the same names and fields."""
 
     def __init__(self, events: Iterator[Any], *, unique_anchors: bool) -> None:
         self.events = events
@@ -111,9 +111,7 @@ class _Composer:
         for event in self.events:
             if type(event).__name__ == "DocumentStartEvent":
                 if root is not None:
-                    raise Malformed(
-                        "a second YAML document starts here; only one is allowed", event.start_mark.line + 1
-                    )
+                    raise Malformed("found a second YAML document; only one is allowed", event.start_mark.line + 1)
                 root, _ = self.node(next(self.events), 0)
         return root
 
@@ -124,7 +122,7 @@ class _Composer:
             return self.alias(anchor, line, depth)
         if anchor:
             if self.unique_anchors and anchor in self.anchors:
-                raise Malformed(f"not YAML: the anchor &{anchor} is defined twice", line)
+                raise Malformed(f"invalid YAML: the anchor &{anchor} is defined twice", line)
             self.anchors[anchor] = None
         before, tag = self.values, "" if event.tag in (None, "!") else event.tag
         node: Node
@@ -157,7 +155,7 @@ class _Composer:
 
     def alias(self, anchor: str, line: int, depth: int) -> tuple[Node, int]:
         if anchor not in self.anchors:
-            raise Malformed(f"not YAML: the alias *{anchor} has no anchor", line)
+            raise Malformed(f"invalid YAML: the alias *{anchor} has no anchor", line)
         target = self.anchors[anchor]
         if target is None:
             raise OverLimit(f"the alias *{anchor} contains itself", line)

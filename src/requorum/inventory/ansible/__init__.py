@@ -1,4 +1,4 @@
-"""Ansible's inventories: with the operator's own Ansible, or without it."""
+"""Read Ansible inventories, whether or not Ansible is installed."""
 
 from requorum.inventory.ansible.inventory import AnsibleHost, AnsibleInventory, Vaulted, load
 

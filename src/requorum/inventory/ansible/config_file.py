@@ -13,14 +13,15 @@ from requorum.input_files import Malformed
 from requorum.inventory import limits
 from requorum.inventory.ansible import document
 
-_HINT = "Ansible rejects this too; fix it, or name another file in ANSIBLE_CONFIG"
+_HINT = "Ansible rejects this configuration too; fix it, or set ANSIBLE_CONFIG to another file"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Config:
-    """The environment and the file. The lookups take the names of one setting: variables and ``section.key``.
+    """Ansible's configuration, from environment variables and ``ansible.cfg``.
 
-    The first name that is set wins, even if its value is empty.
+    Each lookup takes the alternative names of one setting: environment variables, or ``section.key`` for the file. The
+    first name that is set wins, even if its value is empty.
     """
 
     env: Mapping[str, str]
@@ -29,17 +30,17 @@ class Config:
     parser: configparser.ConfigParser | None
 
     def text(self, *names: str) -> str:
-        """Return a string. Only a value from the file loses its quotes."""
+        """Return a string setting. Quotes are stripped only from values that come from ``ansible.cfg``."""
         name, value = self._find(names)
         return _unquote(value) if "." in name else value
 
     def words(self, *names: str, default: Sequence[str] = ()) -> tuple[str, ...]:
-        """Return a comma-separated list. An empty value is a list of one empty word."""
+        """Return the items of a comma-separated setting. An empty value yields one empty item."""
         name, value = self._find(names)
         return tuple(_unquote(word.strip()) for word in value.split(",")) if name else tuple(default)
 
     def choice(self, *names: str, known: Sequence[str]) -> str:
-        """Return one of ``known``, by default the first; raises UsageError."""
+        """Return a setting that must be one of ``known``, or raise UsageError. The default is the first choice."""
         name, _ = self._find(names)
         value = self.text(name) if name else known[0]
         if value not in known:
@@ -47,7 +48,7 @@ class Config:
         return value
 
     def integer(self, *names: str) -> str:
-        """Return a whole number as decimal digits, or an empty string if unset; raises UsageError."""
+        """Return an integer setting as a decimal string, which is empty if unset. Raises UsageError if it is invalid."""
         name, value = self._find(names)
         if not value and "." not in name:
             return ""
@@ -59,7 +60,10 @@ class Config:
         raise self.invalid(names, "a whole number")
 
     def file(self, *names: str) -> str:
-        """Return an absolute path, or an empty string if unset. A path in the file is relative to the file."""
+        """Return a path setting as an absolute path, or an empty string if it is unset.
+
+        A relative path in ``ansible.cfg`` is resolved against that file's directory.
+        """
         name, _ = self._find(names)
         value = self.text(*names).replace("{{CWD}}", str(self.cwd))
         if "\0" in value:
@@ -70,8 +74,8 @@ class Config:
         """Return an error that names the setting and where it is set."""
         name, value = self._find(names)
         section, dot, key = name.partition(".")
-        place = f"{self.path}: {key} in [{section}]" if dot else name
-        return UsageError(f"{place} must be {expected}, not {value[:80]!r}", hint=_HINT)
+        setting = f"{self.path}: {key} in [{section}]" if dot else name
+        return UsageError(f"{setting} must be {expected}, not {value[:80]!r}", hint=_HINT)
 
     def _find(self, names: Sequence[str]) -> tuple[str, str]:
         for name in names:
@@ -83,14 +87,17 @@ class Config:
 
 
 def load(env: Mapping[str, str], cwd: Path) -> Config:
-    """Read the first of $ANSIBLE_CONFIG, ./ansible.cfg, ~/.ansible.cfg and /etc/ansible/ansible.cfg; raises UsageError."""
-    places = [
+    """Load Ansible's configuration. Raises UsageError if the config file is invalid.
+
+    The first readable file among $ANSIBLE_CONFIG, ./ansible.cfg, ~/.ansible.cfg and /etc/ansible/ansible.cfg is used.
+    """
+    candidates = [
         named_file(env, cwd),
         None if _writable_by_all(cwd) else cwd / "ansible.cfg",
         Path(env["HOME"], ".ansible.cfg") if env.get("HOME") else None,
         Path("/etc/ansible/ansible.cfg"),
     ]
-    path = next((place for place in places if place and os.access(place, os.R_OK)), None)
+    path = next((candidate for candidate in candidates if candidate and os.access(candidate, os.R_OK)), None)
     if path is None or os.path.realpath(path) == os.devnull:
         return Config(env=env, cwd=cwd, path=None, parser=None)
     with input_files.parsing(path, _HINT):
@@ -99,7 +106,7 @@ def load(env: Mapping[str, str], cwd: Path) -> Config:
 
 
 def named_file(env: Mapping[str, str], cwd: Path) -> Path | None:
-    """Return the file that ``ANSIBLE_CONFIG`` names, whether or not it exists."""
+    """Return the path that ``ANSIBLE_CONFIG`` points to, whether or not it exists, or None if the variable is unset."""
     if not env.get("ANSIBLE_CONFIG"):
         return None
     path = _expand(env["ANSIBLE_CONFIG"], env, cwd)
@@ -107,7 +114,7 @@ def named_file(env: Mapping[str, str], cwd: Path) -> Path | None:
 
 
 def _parse(text: str) -> configparser.ConfigParser:
-    # configparser takes quadratic time on long lines and on many bad ones.
+    # configparser takes quadratic time on long lines and on files with many invalid lines.
     limits.CONFIG_LINES.check(text.count("\n"))
     for number, line in enumerate(text.split("\n"), 1):
         limits.CONFIG_LINE.check(len(line), number)
@@ -115,9 +122,9 @@ def _parse(text: str) -> configparser.ConfigParser:
     try:
         parser.read_string(text)
     except configparser.DuplicateOptionError as err:
-        raise Malformed(f"{err.option!r} is set twice in the section {err.section!r}", err.lineno or 0) from err
+        raise Malformed(f"{err.option!r} is set twice in section {err.section!r}", err.lineno or 0) from err
     except configparser.DuplicateSectionError as err:
-        raise Malformed(f"the section {err.section!r} is repeated", err.lineno or 0) from err
+        raise Malformed(f"duplicate section {err.section!r}", err.lineno or 0) from err
     except configparser.MissingSectionHeaderError as err:
         raise document.explain_bom(text, Malformed("expected a section such as [defaults]", err.lineno)) from err
     except configparser.ParsingError as err:
@@ -137,7 +144,7 @@ def _expand(text: str, env: Mapping[str, str], base: Path) -> Path:
 
 
 def _writable_by_all(directory: Path) -> bool:
-    """Return whether anybody can write to ``directory``. Ansible ignores an ansible.cfg there."""
+    """Return whether ``directory`` is world-writable. Ansible ignores an ansible.cfg in such a directory."""
     try:
         return bool(directory.stat().st_mode & 0o002)
     except OSError:

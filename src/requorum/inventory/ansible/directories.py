@@ -1,4 +1,4 @@
-"""List the files of an inventory within its limits, before any of them is read."""
+"""List an inventory's files, and enforce the limits on their number and size before any is read."""
 
 import contextlib
 import os
@@ -11,22 +11,25 @@ from requorum.inventory import limits
 
 
 class Lister:
-    """Count the directory entries and bytes of one inventory. The methods raise OverLimit or UsageError."""
+    """A directory walker that limits the total entries and bytes of one inventory.
+
+    Its methods raise OverLimit or UsageError.
+    """
 
     def __init__(self) -> None:
         self._entries = limits.Budget(limits.DIRECTORY_ENTRIES)
         self._bytes = limits.Budget(limits.DIRECTORY_BYTES)
 
-    def walk(self, directory: Path, wanted: Callable[[Path], bool], above: tuple[str, ...] = ()) -> Iterator[Path]:
-        """Yield the files below ``directory`` in name order. ``wanted`` selects both files and subdirectories."""
+    def walk(self, directory: Path, wanted: Callable[[Path], bool], ancestors: tuple[str, ...] = ()) -> Iterator[Path]:
+        """Yield the files under ``directory`` in name order. ``include`` filters both files and subdirectories."""
         target = os.path.realpath(directory)
-        if target in above:
-            return  # a symbolic link to a directory that is being read
-        if len(above) >= input_files.MAX_DEPTH:
+        if target in ancestors:
+            return  # a symbolic link loop
+        if len(ancestors) >= input_files.MAX_DEPTH:
             raise input_files.OverLimit(f"directories are {input_files.TOO_DEEP}")
         for path in filter(wanted, (directory / name for name in self.names(directory))):
             if os.path.isdir(path):
-                yield from self.walk(path, wanted, (*above, target))
+                yield from self.walk(path, wanted, (*ancestors, target))
             else:
                 yield path
 
@@ -43,7 +46,7 @@ class Lister:
         return sorted(names, key=os.fsencode)
 
     def reserve(self, paths: Iterable[Path]) -> list[Path]:
-        """Count the bytes of files that will be read. Return the files that exceed the size limit on their own."""
+        """Add the sizes of ``paths`` to the inventory's total, and return the files that exceed the per-file limit."""
         oversized = []
         for path in paths:
             with contextlib.suppress(OSError):  # reported when the file is read

@@ -1,4 +1,7 @@
-"""YAML and JSON as Ansible reads them: YAML 1.1, the last of two equal keys counts, ``!vault`` and ``!unsafe``."""
+"""Parse YAML and JSON the way Ansible does.
+
+The syntax is YAML 1.1 with the tags ``!vault`` and ``!unsafe``. If a key is repeated, its last value wins.
+"""
 
 import datetime
 import json
@@ -18,23 +21,29 @@ _RESOLVER: Any = yaml.resolver.Resolver()
 _CONSTRUCTOR = yaml.constructor.SafeConstructor()
 _SCALAR_TYPES = ("null", "bool", "int", "float", "timestamp", "binary")
 _MAX_DIGITS = 4300
-"""Python's limit for decimal integers. It does not cover YAML's base 60, which also takes quadratic time."""
+"""The maximum length of an integer literal, equal to Python's limit for decimal integers.
+
+Python's own check does not cover YAML's base-60 integers, which also take quadratic time to parse.
+"""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Document:
-    """A file's value, and the line that each of its mappings begins on, by id."""
+    """A parsed file. ``lines`` maps the ``id()`` of each mapping in ``value`` to its first line number."""
 
     value: object
     lines: Mapping[int, int]
 
     def line_of(self, value: object) -> int:
-        """The line of a mapping; 0 where it is not known."""
+        """Return the line number on which a mapping starts, or 0 if it is unknown."""
         return self.lines.get(id(value), 0)
 
 
 def decode(raw: bytes) -> str:
-    """Return a file's text as Ansible sees it, with invalid bytes escaped and any byte order mark kept; raises Malformed."""
+    """Decode a file as Ansible does, escaping invalid bytes and keeping any byte order mark.
+
+    Raises Malformed for UTF-16 and UTF-32.
+    """
     if (encoding := input_files.encoding_of(raw)) != "UTF-8":
         raise Malformed(f"Ansible does not read {encoding}; save the file as UTF-8", 1)
     return raw.decode(errors="surrogateescape")
@@ -43,12 +52,17 @@ def decode(raw: bytes) -> str:
 def explain_bom(text: str, err: Malformed) -> Malformed:
     """Return ``err``, or a clearer error if a byte order mark broke the first line of ``text``."""
     if err.line == 1 and text.startswith("\ufeff"):
-        return type(err)("Ansible does not accept a byte order mark (BOM) here; save the file as UTF-8 without one", 1)
+        return type(err)(
+            "Ansible does not accept a byte order mark (BOM) in this file; save it as UTF-8 without a BOM", 1
+        )
     return err
 
 
 def parse(raw: bytes) -> Document:
-    """Parse JSON or else YAML; raises Malformed with the line. Keys that were not strings are OddKey."""
+    """Parse a file as JSON, falling back to YAML. Raises Malformed with the line number.
+
+    Mapping keys that are not strings are converted to NonStringKey.
+    """
     text = decode(raw)
     input_files.decode(raw)  # unlike INI, these formats must be valid UTF-8
     try:
@@ -62,7 +76,7 @@ def parse(raw: bytes) -> Document:
 
 
 def json_value(text: str) -> Any:
-    """Parse JSON with Ansible's marks for encrypted and unsafe values; raises ValueError or OverLimit."""
+    """Parse JSON and decode Ansible's markers for encrypted and unsafe values. Raises ValueError or OverLimit."""
     try:
         value = json.loads(text, object_hook=_unmarked)
     except RecursionError as err:
@@ -78,7 +92,7 @@ def _unmarked(mapping: dict[str, object]) -> object:
 
 
 class _Builder:
-    """Turn nodes into values. A collection that aliases share is built once."""
+    """A converter from YAML nodes to Python values. A collection that several aliases refer to is built only once."""
 
     def __init__(self) -> None:
         self.lines: dict[int, int] = {}
@@ -105,14 +119,14 @@ class _Builder:
             if kind in ("omap", "pairs"):
                 return [[key, value] for item in items if isinstance(item, dict) for key, value in item.items()]
             return items
-        raise Malformed(f"the tag {node.tag!r} is not known here", node.line)
+        raise Malformed(f"unsupported YAML tag {node.tag!r}", node.line)
 
     def _mapping(self, node: MapNode, *, unsafe: bool) -> dict[str, object]:
         pairs: dict[str, object] = {}
         for source in yaml_tree.merged(node):
             included = self.value(source, unsafe=unsafe)
             if not isinstance(included, dict):
-                raise Malformed("<< must refer to a mapping", node.line)
+                raise Malformed("the merge key '<<' must refer to a mapping", node.line)
             pairs.update(included)
         for key, value in node.pairs:
             if not yaml_tree.is_merge(key):
@@ -142,7 +156,7 @@ def _scalar(node: ScalarNode, *, unsafe: bool) -> object:
     if kind in ("str", "python/unicode"):
         return Unsafe(node.text) if unsafe else node.text
     if kind not in _SCALAR_TYPES:
-        problem = f"{node.text} must be in quotes" if node.plain else f"the tag {node.tag!r} is not known here"
+        problem = f"{node.text} must be in quotes" if node.plain else f"unsupported YAML tag {node.tag!r}"
         raise Malformed(problem, node.line)
     try:
         if kind == "int" and len(node.text) > _MAX_DIGITS:

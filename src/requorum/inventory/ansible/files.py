@@ -28,7 +28,10 @@ def is_program(path: Path) -> bool:
 
 
 def read_directory(path: Path, groups: Groups, settings: Settings, lister: Lister, gaps: Gaps) -> None:
-    """Add each inventory below ``path``; raises UsageError. As in Ansible, a malformed file counts up to its error."""
+    """Add every inventory file under ``path`` to ``groups``. Raises UsageError if none can be parsed.
+
+    As in Ansible, the part of a malformed file before the error is still used.
+    """
     sources = list(lister.walk(path, lambda entry: not settings.ignored.search(entry.name)))
     parsed = False
     for source in dict.fromkeys([*lister.reserve(sources), *sources]):  # oversized files fail first
@@ -39,30 +42,32 @@ def read_directory(path: Path, groups: Groups, settings: Settings, lister: Liste
             if isinstance(err, LimitError):
                 if source.suffix in ("", ".ini", ".toml", *settings.inventory_extensions):
                     raise
-                gaps.over_limit = True  # a snapshot or an archive beside the inventory must not block a recovery
+                gaps.over_limit = True  # a snapshot or archive in the directory must not block a recovery
             gaps.needs_ansible = True
             gaps.notes.append(f"{err.message}; the rest of this file was skipped")
     if not parsed:
         raise UsageError(
-            f"{path}: no inventory in this folder can be read" + "".join(f"; {note}" for note in gaps.notes[:3]),
-            hint="name the inventory file itself",
+            f"{path}: the directory contains no readable inventory" + "".join(f"; {note}" for note in gaps.notes[:3]),
+            hint="specify the inventory file instead of its directory",
         )
 
 
 def read_file(path: Path, groups: Groups, settings: Settings, notes: list[str]) -> None:
-    """Add the hosts and groups of one file; raises UsageError."""
+    """Add the hosts and groups of one inventory file to ``groups``. Raises UsageError if it cannot be read."""
     command = shellwords.join(["ansible-inventory", "-i", str(path), "--list"])
-    export = f"save its hosts: {command} --yaml --export > hosts.yaml"
+    export_hint = f"run `{command} --yaml --export > hosts.yaml` to export a static inventory"
     if is_program(path):
-        raise UsageError(f"{path}: a script that makes an inventory, which only Ansible runs", hint=export)
+        raise UsageError(f"{path}: the file is a dynamic inventory script, which requires Ansible", hint=export_hint)
     raw = input_files.read(path)
     if raw.startswith(VAULT_MARK):
-        raise UsageError(f"{path}: encrypted with ansible-vault", hint="decrypt a copy with `ansible-vault decrypt`")
-    with input_files.parsing(path, f"check it with: {command}"):
+        raise UsageError(
+            f"{path}: the file is encrypted with ansible-vault", hint="decrypt a copy with `ansible-vault decrypt`"
+        )
+    with input_files.parsing(path, f"run `{command}` to check the inventory"):
         try:
             notes += [f"{path}: {note}" for note in _parse(raw, path.suffix, groups, settings)]
         except PluginConfig as err:
-            raise UsageError(f"{path}: {err.what}", hint=export) from err
+            raise UsageError(f"{path}: {err.what}", hint=export_hint) from err
 
 
 def _parse(raw: bytes, suffix: str, groups: Groups, settings: Settings) -> list[str]:

@@ -1,8 +1,8 @@
-"""The groups, hosts and variables of an inventory while it is read, and what they come to for each host.
+"""Collect the groups, hosts and variables of an inventory, and resolve each host's group memberships.
 
-Ansible's order, from weak to strong: the group ``all``, then groups by depth (the longest way down from a root), by
-``ansible_group_priority`` and by name, then the host's own variables. A later value replaces an earlier one as a
-whole, unless the operator set ``hash_behaviour = merge``.
+Ansible's variable precedence, from lowest to highest, is the group ``all``, the other groups, and the host itself.
+Groups are ordered by depth (the longest path from a root), then by ``ansible_group_priority``, then by name. A later
+value replaces an earlier one entirely, unless ``hash_behaviour = merge`` is set.
 """
 
 import re
@@ -28,25 +28,25 @@ class _Group:
 
 
 def combine(layers: Iterable[Mapping[str, object]], *, merge: bool) -> dict[str, object]:
-    """Combine sets of variables, weakest first. With ``merge``, nested mappings are combined instead of replaced."""
+    """Combine layers of variables, lowest precedence first. With ``merge``, nested mappings are merged, not replaced."""
     result: dict[str, object] = {}
     for layer in layers:
         _update(result, layer, merge=merge)
     return result
 
 
-def _update(variables: dict[str, object], stronger: Mapping[str, object], *, merge: bool) -> None:
+def _update(variables: dict[str, object], overrides: Mapping[str, object], *, merge: bool) -> None:
     nested = {}
-    for key in variables.keys() & stronger.keys() if merge else ():
-        old, new = variables[key], stronger[key]
+    for key in variables.keys() & overrides.keys() if merge else ():
+        old, new = variables[key], overrides[key]
         if isinstance(old, dict) and isinstance(new, dict) and old is not new:
             nested[key] = combine((old, new), merge=True)
-    variables.update(stronger)
+    variables.update(overrides)
     variables.update(nested)
 
 
 class Groups:
-    """An inventory being read. The methods raise Malformed."""
+    """The groups and hosts that have been read from an inventory so far. Methods raise Malformed on invalid input."""
 
     def __init__(self, *, merge: bool = False, safe_names: bool = False) -> None:
         self.merge = merge
@@ -58,22 +58,22 @@ class Groups:
         self._assignments = limits.Budget(limits.VARIABLES)
 
     def safe(self, group: str) -> str:
-        """A group's name as Ansible writes it under the operator's ``force_valid_group_names``."""
+        """Return a group name, with invalid characters replaced if ``force_valid_group_names`` requires it."""
         return _ODD_IN_A_NAME.sub("_", group) if self.safe_names else group
 
     def add_group(self, name: object) -> str:
-        """Add a group unless it is there; its name."""
+        """Add a group if it does not exist, and return its sanitized name."""
         if not isinstance(name, str) or isinstance(name, OddKey) or not name:
-            raise Malformed(f"a group's name must be a string, not {_short(name)}")
+            raise Malformed(f"a group name must be a string, not {_short(name)}")
         if name not in self.groups:
             name = self.safe(name)
             self.groups.setdefault(name, _Group())
         return name
 
     def add_hosts(self, names: Sequence[str], group: str, port: int, variables: Mapping[str, object]) -> None:
-        """Put hosts in a group and set their variables. As in Ansible, ``port`` counts only for a new host."""
+        """Add hosts to a group and set their variables. As in Ansible, ``port`` applies only to new hosts."""
         if "" in names:
-            raise Malformed("a host's name cannot be empty")
+            raise Malformed("a host name cannot be empty")
         self._memberships.spend(len(names))
         self._assignments.spend(len(names) * len(variables))
         new = [name for name in names if name not in self.hosts]
@@ -89,19 +89,19 @@ class Groups:
                 _update(self.hosts[name], variables, merge=self.merge)
 
     def add_child(self, group: str, child: str) -> None:
-        """Put a group, or failing that a host, below a group."""
+        """Add ``child`` to a group as a subgroup, or as a host if no group has that name."""
         if child not in self.groups:
             if child not in self.hosts:
-                raise Malformed(f"{child!r} below {group!r} is neither a group nor a host")
+                raise Malformed(f"child {child!r} of group {group!r} is neither a group nor a host")
             self.groups[group].hosts.add(child)
         elif group not in self.groups[child].parents:
             if child in self._lineage(group, self._memberships):
-                raise Malformed(f"the group {child!r} as a child of {group!r} would be a loop")
+                raise Malformed(f"making group {child!r} a child of {group!r} would create a loop")
             self.groups[group].children.append(child)
             self.groups[child].parents.add(group)
 
     def set_variable(self, group: str, key: str, value: object) -> None:
-        """Set a variable of a group."""
+        """Set a group variable."""
         if key != "ansible_group_priority":
             _update(self.groups[group].variables, {key: value}, merge=self.merge)
             return
@@ -111,7 +111,7 @@ class Groups:
             raise Malformed(f"ansible_group_priority of {group!r} must be a number, not {_short(value)}") from err
 
     def settle(self, derived: DerivedGroups | None = None) -> None:
-        """Finish the inventory: put top-level groups below ``all``, and fill ``ungrouped`` and the derived groups."""
+        """Attach the top-level groups to ``all``, and populate ``ungrouped`` and the ``derived`` groups."""
         targets = [(self.groups[self.add_group(name)], set(sources)) for name, sources in (derived or {}).items()]
         for name, group in self.groups.items():
             if name != ALL and not group.parents:
@@ -137,11 +137,11 @@ class Groups:
                 self._groups_of[host].append(name)
 
     def groups_of(self, host: str) -> list[str]:
-        """Return a host's direct and inherited groups without ``all``, weakest variables first."""
+        """Return a host's direct and inherited groups except ``all``, lowest precedence first."""
         return self._groups_of.get(host, [])
 
     def _set_depths(self) -> None:
-        """Set each group's depth to its longest path from a root. add_child has refused any loop."""
+        """Set each group's depth to its longest path from a root. :meth:`add_child` guarantees that there are no loops."""
         waiting = {name: len(group.parents) for name, group in self.groups.items()}
         ready = [group for group in self.groups.values() if not group.parents]
         for group in ready:
@@ -155,14 +155,14 @@ class Groups:
 
     def _lineage(self, group: str, budget: limits.Budget) -> set[str]:
         """Return a group and its ancestors."""
-        found, level = {group}, {group}
+        lineage, level = {group}, {group}
         for _ in range(MAX_DEPTH + 1):
             parents = [parent for name in level for parent in self.groups[name].parents]
             budget.spend(len(parents))
-            level = set(parents) - found
+            level = set(parents) - lineage
             if not level:
-                return found
-            found |= level
+                return lineage
+            lineage |= level
         raise OverLimit(f"groups are {TOO_DEEP}")
 
 

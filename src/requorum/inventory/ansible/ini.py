@@ -1,7 +1,7 @@
-"""Ansible inventories in its INI form: ``[etcd]``, ``[etcd:children]``, ``[etcd:vars]``, one line for a host.
+"""Parse Ansible's INI inventory format: ``[etcd]``, ``[etcd:children]``, ``[etcd:vars]`` and one line per host.
 
-It is no INI that other programs read: host lines are split as a shell splits words, and every value is a Python
-literal where it can be one (``ip_forward=True`` is a boolean, ``ansible_port=22`` a number), else a string.
+The format is not standard INI. Host lines are split by shell rules. A value is parsed as a Python literal if possible
+(``ip_forward=True`` is a boolean, ``ansible_port=22`` an integer), and is a string otherwise.
 """
 
 import ast
@@ -22,11 +22,11 @@ _COMMENTS = (";", "#")
 _SHELL_SYNTAX = re.compile(r"""["'\\#]""")
 _WORD = re.compile(r"[^ \t]+")
 _NO_LITERAL = re.compile(r"[a-z/~][\w./-]*|[0-9]+(?:\.[0-9]+){3}")
-"""Most values are names, paths or addresses, which need not go through Python's parser."""
+"""A pattern for names, paths and addresses. These common values can skip Python's literal parser."""
 
 
 def read(raw: bytes, groups: Groups) -> None:
-    """Add what a file says to an inventory; raises Malformed with the line."""
+    """Add the hosts and groups of an INI inventory to ``groups``. Raises Malformed with the line number."""
     reader, text = _Reader(groups), document.decode(raw)
     for number, line in enumerate(map(str.strip, text.splitlines()), start=1):
         if line and not line.startswith(_COMMENTS):
@@ -43,27 +43,32 @@ class _Reader:
         self.groups = groups
         self.group, self.kind = UNGROUPED, "hosts"
         self.awaited: dict[str, tuple[int, list[str]]] = {}
-        """Groups that were named and must still be declared: where, and as whose children (of none: as [x:vars])."""
+        """Groups that are referenced but not yet declared, each with its line number and parent groups.
+
+        The list of parents is empty if the reference is a ``[name:vars]`` section.
+        """
 
     def line(self, line: str, number: int) -> None:
         section = _SECTION.fullmatch(line)
         if section is not None:
             self.section(self.groups.safe(section[1]), section[2] or "hosts", number)
         elif line.startswith("[") and line.endswith("]"):
-            raise Malformed(f"{line[:80]!r} is no section: no spaces or other marks may be in its name")
+            raise Malformed(
+                f"invalid section header {line[:80]!r}: the name cannot contain spaces or special characters"
+            )
         elif self.kind == "hosts":
             self.hosts(line)
         elif self.kind == "vars":
             key, equals, value = line.partition("=")
             if not equals:
-                raise Malformed(f"expected variable = value below [{self.group}:vars], got {line[:80]!r}")
+                raise Malformed(f"expected variable = value in section [{self.group}:vars], got {line[:80]!r}")
             self.groups.set_variable(self.group, key.strip(), literal(value.strip()))
         else:
             self.child(line, number)
 
     def section(self, group: str, kind: str, number: int) -> None:
         if kind not in ("hosts", "children", "vars"):
-            raise Malformed(f"the section [{group}:{kind}] is of an unknown kind; known: hosts, children, vars")
+            raise Malformed(f"section [{group}:{kind}] has an unknown type; expected hosts, children or vars")
         self.group, self.kind = group, kind
         if group not in self.groups.groups:
             if kind == "vars":
@@ -84,7 +89,7 @@ class _Reader:
     def child(self, line: str, number: int) -> None:
         match = _CHILD.fullmatch(line)
         if match is None:
-            raise Malformed(f"expected the name of a group below [{self.group}:children], got {line[:80]!r}")
+            raise Malformed(f"expected a group name in section [{self.group}:children], got {line[:80]!r}")
         if match[1] in self.groups.groups:
             self.groups.add_child(self.group, match[1])
         else:
@@ -99,28 +104,29 @@ class _Reader:
             raise Malformed(f"expected a host, got {line[:80]!r}")
         names, port = patterns.expand(words[0])
         if not port and words[0].strip().endswith(":"):
-            raise Malformed(f"the host pattern {words[0][:80]!r} ends in a colon, and no port follows")
+            raise Malformed(f"host pattern {words[0][:80]!r} ends in a colon without a port")
         if "---" in map(str.strip, names):
-            raise Malformed("'---' begins a YAML file, not a host")
+            raise Malformed("'---' is a YAML document marker, not a host name")
         variables: dict[str, object] = {}
         for word in words[1:]:
             key, equals, value = word.partition("=")
             if not equals:
-                raise Malformed(f"expected variable=value behind a host's name, got {word[:80]!r}")
+                raise Malformed(f"expected variable=value after the host name, got {word[:80]!r}")
             variables[key] = literal(value)
         self.groups.add_hosts(names, self.group, port, variables)
 
     def end(self) -> None:
         for group, (number, parents) in self.awaited.items():
             if parents:
-                raise Malformed(
-                    f"[{parents[-1]}:children] names the group {group!r}, which is declared nowhere", number
-                )
-            raise Malformed(f"[{group}:vars] sets variables of a group that is declared nowhere", number)
+                raise Malformed(f"section [{parents[-1]}:children] refers to undefined group {group!r}", number)
+            raise Malformed(f"section [{group}:vars] sets variables for an undefined group", number)
 
 
 def literal(text: str) -> object:
-    """The value that a text stands for; raises Malformed where Python cannot say at all."""
+    """Parse ``text`` as a Python literal, or return it unchanged if it is not one.
+
+    Raises Malformed if the literal cannot be evaluated, for example because it is nested too deeply.
+    """
     if _NO_LITERAL.fullmatch(text):
         return text
     try:
@@ -131,13 +137,13 @@ def literal(text: str) -> object:
     except (ValueError, SyntaxError):
         return text
     except (TypeError, OverflowError, MemoryError, RecursionError) as err:
-        raise Malformed(f"the value {text[:80]!r} cannot be read") from err
+        raise Malformed(f"cannot parse the value {text[:80]!r}") from err
     input_files.check_depth(value)
     return value
 
 
 def _shaped(value: object) -> object:
-    """A Python literal in the forms that JSON has."""
+    """Convert a Python literal to JSON-compatible types."""
     if isinstance(value, list | tuple | set | frozenset):
         return [_shaped(item) for item in value]
     if isinstance(value, dict):

@@ -16,43 +16,43 @@ from requorum.inventory.ansible.values import AnsibleHost, AnsibleInventory, Der
 __all__ = ["AnsibleHost", "AnsibleInventory", "Vaulted", "load"]
 
 MANY_HOSTS = 250
-"""Ansible is slow on larger inventories, so it reads them only if the built-in reader may have missed something."""
+"""The host count above which Ansible is slow, and is run only if the built-in reader may have missed something."""
 
 
 def load(path: Path, *, use_ansible: bool | None = None) -> AnsibleInventory:
-    """Read an inventory file or directory; raises UsageError that names the file and the line.
+    """Read an inventory file or directory. Raises UsageError with the file name and line number.
 
-    ``use_ansible`` requires or forbids ``ansible-inventory``. By default the built-in reader's result is used if Ansible
-    is not installed or fails, and for a large static inventory.
+    ``use_ansible=True`` requires ``ansible-inventory``, and ``False`` forbids it. By default, the built-in reader is
+    used if Ansible is not installed, if Ansible fails, or if the inventory is large and static.
     """
     return load_with_groups(path, {}, use_ansible=use_ansible)
 
 
 def load_with_groups(path: Path, derived: DerivedGroups, *, use_ansible: bool | None = None) -> AnsibleInventory:
-    """Read an inventory as :func:`load` does, with the groups that a playbook adds and their variables."""
+    """Read an inventory like :func:`load`, and add the ``derived`` groups that a playbook would create at run time."""
     if not os.path.exists(path):
-        raise UsageError(f"{path}: there is no such inventory", hint="name an inventory file, or a folder of them")
+        raise UsageError(f"{path}: no such inventory", hint="specify an inventory file or directory")
     executable = commands.which(program.NAME, os.environ.get("PATH", "").split(os.pathsep))
     if use_ansible and executable is None:
         raise UsageError(f"{program.NAME} is not on the PATH", hint="install ansible-core, or use the built-in reader")
-    configured = settings.load(os.environ, Path.cwd())
-    gaps = Gaps(needs_ansible=configured.custom_plugins)
+    ansible_settings = settings.load(os.environ, Path.cwd())
+    gaps = Gaps(needs_ansible=ansible_settings.custom_plugins)
     hosts: tuple[AnsibleHost, ...] = ()
     failure = None
     try:
-        hosts = static.read(path, derived, configured, gaps)
+        hosts = static.read(path, derived, ansible_settings, gaps)
     except LimitError:
         raise
     except UsageError as err:
         failure, gaps.needs_ansible = err, True
-    wanted = gaps.needs_ansible or len(hosts) <= MANY_HOSTS if use_ansible is None else use_ansible
-    if executable and wanted:
+    prefer_ansible = gaps.needs_ansible or len(hosts) <= MANY_HOSTS if use_ansible is None else use_ansible
+    if executable and prefer_ansible:
         try:
             if gaps.over_limit:
                 raise UsageError(f"{path}: {program.NAME} was not run, because a file in the directory exceeds a limit")
             if gaps.needs_ansible:
-                static.check_vars_files(path, configured)
-            return _inventory(path, "ansible-inventory", *program.read(executable, path, derived, configured))
+                static.check_vars_files(path, ansible_settings)
+            return _inventory(path, "ansible-inventory", *program.read(executable, path, derived, ansible_settings))
         except UsageError as err:
             if use_ansible or isinstance(err, LimitError):
                 raise
@@ -67,5 +67,7 @@ def load_with_groups(path: Path, derived: DerivedGroups, *, use_ansible: bool | 
 def _inventory(path: Path, reader: Reader, hosts: tuple[AnsibleHost, ...], notes: list[str]) -> AnsibleInventory:
     encrypted = {key for host in hosts for key, value in host.variables.items() if type(value) is Vaulted}
     noted = {note.rpartition(": ")[2] for note in notes}
-    more = sorted({f"{key} is encrypted" for key in encrypted} - noted)
-    return AnsibleInventory(hosts=hosts, path=path, read_with=reader, notes=tuple(dict.fromkeys((*notes, *more))))
+    vault_notes = sorted({f"{key} is encrypted" for key in encrypted} - noted)
+    return AnsibleInventory(
+        hosts=hosts, path=path, read_with=reader, notes=tuple(dict.fromkeys((*notes, *vault_notes)))
+    )

@@ -18,9 +18,10 @@ _MAPPED_IPV4 = ("::", "0:0:0:0:0:")
 
 
 def expand(pattern: str) -> tuple[list[str], int]:
-    """The hosts that a pattern names, and the port behind it (0: none); raises Malformed.
+    """Return the host names that a pattern expands to, and its port (0 if none). Raises Malformed.
 
-    As in Ansible, only what looks like a host or an address has a port; anything else is a name as it stands.
+    As in Ansible, a port is split off only if the rest is a valid host name or address. Otherwise it is part of the
+    name.
     """
     if "[" in pattern:
         limits.RANGE_PATTERN.check(len(pattern))
@@ -42,11 +43,11 @@ def _is_name(host: str) -> bool:
 
 
 def _is_address(host: str) -> bool:
-    bare = _HEX_RANGE.sub("0", host)
-    if ":" not in bare or "%" in bare or ("." in bare and not bare.startswith(_MAPPED_IPV4)):
+    address = _HEX_RANGE.sub("0", host)
+    if ":" not in address or "%" in address or ("." in address and not address.startswith(_MAPPED_IPV4)):
         return False
     try:
-        ipaddress.IPv6Address(bare)
+        ipaddress.IPv6Address(address)
     except ValueError:
         return False
     return True
@@ -56,7 +57,7 @@ def _number(digits: str, pattern: str) -> int:
     try:
         return int(digits)
     except ValueError as err:
-        raise Malformed(f"the host pattern {pattern[:80]!r} has {digits[:20]!r} where a number must be") from err
+        raise Malformed(f"host pattern {pattern[:80]!r}: expected a number, got {digits[:20]!r}") from err
 
 
 def _expand_ranges(pattern: str) -> list[str]:
@@ -66,7 +67,7 @@ def _expand_ranges(pattern: str) -> list[str]:
         head, _, rest = rest.partition("[")
         bounds, closed, rest = rest.partition("]")
         if not closed or "]" in head:
-            raise Malformed(f"the host pattern {pattern[:80]!r} has a bracket without its other half")
+            raise Malformed(f"host pattern {pattern[:80]!r} has an unmatched bracket")
         parts += [[head], _members(bounds, pattern)]
         count *= len(parts[-1])
         limits.HOSTS.check(count)
@@ -76,19 +77,19 @@ def _expand_ranges(pattern: str) -> list[str]:
 def _members(bounds: str, pattern: str) -> Sequence[str]:
     parts = bounds.split(":")
     if len(parts) not in (2, 3) or not parts[1]:
-        raise Malformed(f"the host pattern {pattern[:80]!r}: a range is [begin:end] or [begin:end:step]")
+        raise Malformed(f"host pattern {pattern[:80]!r}: a range must be [begin:end] or [begin:end:step]")
     first, last = parts[0] or "0", parts[1]
     step = _number(parts[2], pattern) if len(parts) == 3 else 1
     if not step:
-        raise Malformed(f"the host pattern {pattern[:80]!r}: the step of a range cannot be 0")
+        raise Malformed(f"host pattern {pattern[:80]!r}: the step of a range cannot be 0")
     letters = string.ascii_letters
     if first in letters and last in letters:
         if letters.index(first) > letters.index(last):
-            raise Malformed(f"the host pattern {pattern[:80]!r}: the range begins behind its end")
+            raise Malformed(f"host pattern {pattern[:80]!r}: the start of the range is after its end")
         return letters[letters.index(first) : letters.index(last) + 1 : step]
     width = len(first) if first.startswith("0") and len(first) > 1 else 0
     if width and width != len(last):
-        raise Malformed(f"the host pattern {pattern[:80]!r}: begin and end of the range must have equal lengths")
+        raise Malformed(f"host pattern {pattern[:80]!r}: both bounds of a zero-padded range must have the same length")
     numbers = range(_number(first, pattern), _number(last, pattern) + 1, step)
     limits.HOSTS.check(len(numbers[: limits.HOSTS.maximum + 1]))
     return [str(number).zfill(width) for number in numbers]

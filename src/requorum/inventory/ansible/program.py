@@ -26,7 +26,10 @@ _PASSED_ON = ("HOME", "LOGNAME", "PATH", "PYTHONPATH", "TMPDIR", "USER", "VIRTUA
 def read(
     program: Path, path: Path, derived: DerivedGroups, settings: Settings
 ) -> tuple[tuple[AnsibleHost, ...], list[str]]:
-    """Return the hosts of an inventory, and notes on the files that Ansible could not read; raises UsageError."""
+    """Run ``ansible-inventory``, and return the hosts and a note for each file that it could not parse.
+
+    Raises UsageError if the command fails or its output is invalid.
+    """
     env = {name: value for name, value in os.environ.items() if name in _PASSED_ON or name.startswith("ANSIBLE_")}
     env |= {
         "LC_ALL": "C.UTF-8",
@@ -34,35 +37,35 @@ def read(
         "ANSIBLE_NOCOLOR": "1",
         "ANSIBLE_VERBOSITY": "0",
         "ANSIBLE_INVENTORY_EXPORT": "0",
-        "ANSIBLE_CACHE_PLUGIN": "memory",  # the facts of earlier runs are no part of the inventory
-        # A file that is read in part names a part of the cluster.
+        "ANSIBLE_CACHE_PLUGIN": "memory",  # cached facts are not part of the inventory
+        # A partially parsed file could omit members of the cluster.
         "ANSIBLE_INVENTORY_UNPARSED_FAILED": "1",
         "ANSIBLE_INVENTORY_ANY_UNPARSED_IS_FAILED": "0" if path.is_dir() else "1",
     }
     if derived and settings.inventory_plugins:
         env["ANSIBLE_INVENTORY_ENABLED"] = ",".join([*settings.inventory_plugins, "constructed"])
     argv = [str(program), "-i", os.path.abspath(path), "--list"]
-    hint = f"to see its output, run: {shellwords.join(argv)}"
+    hint = f"run `{shellwords.join(argv)}` to see Ansible's output"
     try:
         with _group_source(derived) as source:
-            done = commands.run([*argv, *source], seconds=SECONDS, env=env, max_bytes=limits.OUTPUT_BYTES)
+            result = commands.run([*argv, *source], seconds=SECONDS, env=env, max_bytes=limits.OUTPUT_BYTES)
     except commands.TooMuchOutput as err:
         raise LimitError(f"{path}: {NAME} {err.what}", hint=input_files.LIMITS_HINT) from err
     except commands.ProgramError as err:
-        complaint = " ".join(err.detail[-4000:].split())[-400:]
-        raise UsageError(f"{path}: {NAME} {err.what}{f': {complaint}' if complaint else ''}", hint=hint) from err
+        detail = " ".join(err.detail[-4000:].split())[-400:]
+        raise UsageError(f"{path}: {NAME} {err.what}{f': {detail}' if detail else ''}", hint=hint) from err
     except OSError as err:
         raise UsageError(f"{path}: cannot write a temporary file for {NAME}: {err.strerror}") from err
     try:
-        hosts = hosts_of_json(done.out)
+        hosts = hosts_of_json(result.out)
     except OverLimit as err:
-        raise LimitError(f"{path}: the output of {NAME}: {err.what}", hint=input_files.LIMITS_HINT) from err
+        raise LimitError(f"{path}: cannot read the output of {NAME}: {err.what}", hint=input_files.LIMITS_HINT) from err
     except (ValueError, KeyError, TypeError, AttributeError) as err:
-        raise UsageError(f"{path}: {NAME} --list printed nothing that can be read", hint=hint) from err
-    unread = re.findall(r"Unable to parse (.+?) as an inventory source", " ".join(done.err.split()))
-    if os.path.abspath(path) in unread:  # Ansible exits with 0 if it could parse the group source
+        raise UsageError(f"{path}: cannot parse the output of `{NAME} --list`", hint=hint) from err
+    unparsed = re.findall(r"Unable to parse (.+?) as an inventory source", " ".join(result.err.split()))
+    if os.path.abspath(path) in unparsed:  # Ansible exits with 0 if it could parse the group source
         raise UsageError(f"{path}: {NAME} could not parse any file", hint=hint)
-    return hosts, [f"Ansible could not read {name} in full" for name in unread]
+    return hosts, [f"Ansible could not fully parse {name}" for name in unparsed]
 
 
 @contextlib.contextmanager
@@ -72,7 +75,7 @@ def _group_source(derived: DerivedGroups) -> Iterator[list[str]]:
         yield []
         return
     conditions = {name: f"group_names | intersect({list(sources)}) | length > 0" for name, sources in derived.items()}
-    # A private directory, because Ansible also reads the group_vars beside this file.
+    # Use a private directory, because Ansible also reads any group_vars next to this file.
     with tempfile.TemporaryDirectory(prefix="requorum-") as directory:
         path = Path(directory, "groups.yml")
         path.write_text(json.dumps({"plugin": "constructed", "strict": True, "groups": conditions}))
@@ -81,12 +84,12 @@ def _group_source(derived: DerivedGroups) -> Iterator[list[str]]:
 
 def hosts_of_json(text: str) -> tuple[AnsibleHost, ...]:
     """Return the hosts in the output of ``ansible-inventory --list``."""
-    top = document.json_value(text)
-    variables = top.pop("_meta")["hostvars"]
+    listing = document.json_value(text)
+    variables = listing.pop("_meta")["hostvars"]
     if not all(isinstance(values, dict) for values in variables.values()):
         raise TypeError("hostvars")
     groups = Groups()
-    for name, body in top.items():
+    for name, body in listing.items():
         groups.add_group(name)
         for child in body.get("children", ()):
             groups.add_child(name, groups.add_group(str(child)))

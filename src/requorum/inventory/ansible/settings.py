@@ -1,6 +1,7 @@
-"""The Ansible settings that change how an inventory is read or how its hosts are reached.
+"""The Ansible settings that affect how an inventory is read or how to connect to its hosts.
 
-The defaults are those of ansible-core 2.19. Unlike 2.16 and Kubespray's ansible.cfg, it reads a directory's ``.ini`` files.
+The defaults are those of ansible-core 2.19, which reads the ``.ini`` files in an inventory directory. Version 2.16 and
+Kubespray's ansible.cfg ignore those files.
 """
 
 import os
@@ -15,7 +16,10 @@ from requorum.inventory.ansible.config_file import Config
 
 NEVER_READ = r"^\.|^host_vars$|^group_vars$|^vars_plugins$"
 FORGETS = re.compile(r"""-o\s*(["']?)UserKnownHostsFile[ =]/dev/null\1(?=\s|$)""", re.IGNORECASE)
-"""Kubespray's own ansible.cfg has it: no host key is ever known then, so that each connection is refused or unchecked."""
+"""The ssh option that disables known_hosts, as set in Kubespray's ansible.cfg.
+
+requorum removes this option, because without known host keys every connection is either refused or unverified.
+"""
 IGNORED_ENDINGS = (".pyc", ".pyo", ".swp", ".bak", "~", ".rpm", ".md", ".txt", ".rst", ".orig", ".cfg", ".retry")
 _YAML_EXTENSIONS = (".yml", ".yaml", ".json")
 _PRECEDENCE = (
@@ -30,10 +34,10 @@ _PRECEDENCE = (
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Settings:
-    """The settings in effect."""
+    """The effective Ansible settings, from environment variables, ``ansible.cfg`` and the defaults."""
 
     ignored: re.Pattern[str]
-    """Matches the names to skip in an inventory directory."""
+    """A pattern for the file names to skip in an inventory directory."""
     merge: bool
     safe_names: bool
     precedence: tuple[str, ...]
@@ -41,24 +45,24 @@ class Settings:
     vars_extensions: tuple[str, ...]
     playbook_dir: Path
     inventory_plugins: tuple[str, ...]
-    """Empty for Ansible's default list."""
+    """The enabled inventory plugins, or an empty tuple if Ansible's default list applies."""
     custom_plugins: bool
     ways: Mapping[str, str]
     """Defaults for connection variables such as ``ansible_user``."""
     note: str
-    """Why the file's connection settings are ignored, if they are."""
+    """The reason why the connection settings in ``ansible.cfg`` are ignored, or an empty string."""
 
 
 def load(env: Mapping[str, str], cwd: Path) -> Settings:
-    """Return the settings in effect; raises UsageError for those that Ansible rejects."""
+    """Return the effective Ansible settings. Raises UsageError for values that Ansible would reject."""
     config = config_file.load(env, cwd)
-    # ssh runs the commands in its arguments, so nobody else may have written them.
-    distrust = (
+    # ssh arguments can run commands, so do not take them from an auto-discovered file that other users can write.
+    untrusted_reason = (
         owners.why_not_own(config.path) if config.path and config.path != config_file.named_file(env, cwd) else ""
     )
-    trusted = replace(config, parser=None) if distrust else config
-    ways = _ways(trusted)
-    hashes = config.choice("ANSIBLE_HASH_BEHAVIOUR", "defaults.hash_behaviour", known=("replace", "merge"))
+    trusted = replace(config, parser=None) if untrusted_reason else config
+    defaults = _ways(trusted)
+    hash_behavior = config.choice("ANSIBLE_HASH_BEHAVIOUR", "defaults.hash_behaviour", known=("replace", "merge"))
     rename = config.choice(
         "ANSIBLE_TRANSFORM_INVALID_GROUP_CHARS",
         "defaults.force_valid_group_names",
@@ -73,7 +77,7 @@ def load(env: Mapping[str, str], cwd: Path) -> Settings:
     installed = any(os.path.isdir(f"{root}/plugins/vars") for root in (home, "/usr/share/ansible"))
     return Settings(
         ignored=_ignored(config),
-        merge=hashes == "merge",
+        merge=hash_behavior == "merge",
         safe_names=rename in ("always", "silently"),
         precedence=tuple(entry for entry in precedence if entry in _PRECEDENCE),
         inventory_extensions=config.words(
@@ -89,30 +93,32 @@ def load(env: Mapping[str, str], cwd: Path) -> Settings:
         playbook_dir=Path(trusted.file("ANSIBLE_PLAYBOOK_DIR", "defaults.playbook_dir") or cwd),
         inventory_plugins=plugins,
         custom_plugins=bool(plugins or vars_plugins or installed),
-        ways=ways,
-        note=f"how {config.path} says that hosts are reached does not count: {distrust}"
-        if ways != _ways(config)
+        ways=defaults,
+        note=f"the connection settings in {config.path} are ignored: {untrusted_reason}"
+        if defaults != _ways(config)
         else "",
     )
 
 
 def _ignored(config: Config) -> re.Pattern[str]:
     names = ("ANSIBLE_INVENTORY_IGNORE_REGEX", "inventory.ignore_patterns", "defaults.inventory_ignore_patterns")
-    endings = config.words(
+    suffixes = config.words(
         "ANSIBLE_INVENTORY_IGNORE",
         "inventory.ignore_extensions",
         "defaults.inventory_ignore_extensions",
         default=IGNORED_ENDINGS,
     )
     try:
-        return re.compile("|".join([NEVER_READ, *config.words(*names), *(re.escape(end) + "$" for end in endings)]))
+        return re.compile(
+            "|".join([NEVER_READ, *config.words(*names), *(re.escape(suffix) + "$" for suffix in suffixes)])
+        )
     except (re.error, RecursionError, OverflowError) as err:
         raise config.invalid(names, "a list of regular expressions") from err
 
 
 def _ways(config: Config) -> dict[str, str]:
     python = config.text("ANSIBLE_PYTHON_INTERPRETER", "defaults.interpreter_python")
-    ways = {
+    defaults = {
         "ansible_user": config.text("ANSIBLE_REMOTE_USER", "defaults.remote_user"),
         "ansible_port": config.integer("ANSIBLE_REMOTE_PORT", "defaults.remote_port"),
         "ansible_private_key_file": config.file("ANSIBLE_PRIVATE_KEY_FILE", "defaults.private_key_file"),
@@ -121,4 +127,4 @@ def _ways(config: Config) -> dict[str, str]:
         "ansible_ssh_common_args": config.text("ANSIBLE_SSH_COMMON_ARGS", "ssh_connection.ssh_common_args"),
         "ansible_ssh_extra_args": config.text("ANSIBLE_SSH_EXTRA_ARGS", "ssh_connection.ssh_extra_args"),
     }
-    return {name: value.strip() for name, value in ways.items() if value.strip()}
+    return {name: value.strip() for name, value in defaults.items() if value.strip()}

@@ -51,11 +51,11 @@ INTERNAL = frozenset(
         "role_uuid",
     )
 )
-"""Names that Ansible keeps to itself: what an inventory sets them to counts for nothing."""
+"""Variable names that Ansible reserves. Values that an inventory assigns to them are ignored."""
 
 
 def read(path: Path, derived: DerivedGroups, settings: Settings, gaps: Gaps) -> tuple[AnsibleHost, ...]:
-    """Return the hosts of an inventory file or directory, sorted by name; raises UsageError."""
+    """Return the hosts of an inventory file or directory, sorted by name. Raises UsageError if it is invalid."""
     groups, lister = Groups(merge=settings.merge, safe_names=settings.safe_names), Lister()
     with input_files.parsing(path):
         if path.is_dir():
@@ -86,20 +86,20 @@ def check_vars_files(path: Path, settings: Settings) -> None:
 
 def _roots(path: Path, settings: Settings) -> tuple[Path, Path]:
     """Return the directories of the inventory and of the playbooks. Both can hold vars files."""
-    beside = path if path.is_dir() else path.parent
-    return Path(os.path.realpath(beside)), Path(os.path.realpath(settings.playbook_dir))
+    inventory_dir = path if path.is_dir() else path.parent
+    return Path(os.path.realpath(inventory_dir)), Path(os.path.realpath(settings.playbook_dir))
 
 
 def _layers(
     path: Path, groups: Groups, memberships: Mapping[str, Sequence[str]], settings: Settings, lister: Lister, gaps: Gaps
 ) -> dict[str, list[list[_Variables]]]:
-    """Return the sets of variables of each host, weakest first, grouped by stage of precedence."""
-    beside, playbooks = _roots(path, settings)
-    roots = dict.fromkeys((beside, playbooks))
+    """Return each host's layers of variables, grouped by precedence stage, lowest precedence first."""
+    inventory_dir, playbook_dir = _roots(path, settings)
+    roots = dict.fromkeys((inventory_dir, playbook_dir))
     gaps.needs_ansible |= any(os.path.isdir(root / "vars_plugins") for root in roots)
-    if beside != playbooks and any(os.path.isdir(playbooks / kind) for kind in vars_files.KINDS):
-        where = "the current folder" if playbooks == Path.cwd() else "playbook_dir"
-        gaps.notes.append(f"group_vars and host_vars of {where} {playbooks} count, too, as they do for Ansible")
+    if inventory_dir != playbook_dir and any(os.path.isdir(playbook_dir / kind) for kind in vars_files.KINDS):
+        label = "the current directory" if playbook_dir == Path.cwd() else "playbook_dir"
+        gaps.notes.append(f"as in Ansible, the group_vars and host_vars in {label} ({playbook_dir}) also apply")
 
     @functools.cache
     def group_vars(root: Path | None, scope: str) -> dict[str, _Variables]:
@@ -108,12 +108,12 @@ def _layers(
         names = [ALL] if scope == ALL else sorted({name for names in memberships.values() for name in names})
         return vars_files.read(root / "group_vars", names, settings, lister, gaps)
 
-    places = {"inventory": None, "plugins_inventory": beside, "plugins_play": playbooks}
+    origins = {"inventory": None, "plugins_inventory": inventory_dir, "plugins_play": playbook_dir}
     layers: dict[str, list[list[_Variables]]] = {host: [] for host in memberships}
     for entry in settings.precedence:
-        scope, _, place = entry.partition("_")
+        scope, _, origin = entry.partition("_")
         for host, names in memberships.items():
-            source = group_vars(places[place], scope)
+            source = group_vars(origins[origin], scope)
             layers[host].append([source[name] for name in ([ALL] if scope == ALL else names) if source.get(name)])
     host_vars = [vars_files.read(root / "host_vars", memberships, settings, lister, gaps) for root in roots]
     for host, stages in layers.items():

@@ -10,24 +10,24 @@ from requorum.inventory.ansible import document, yaml
 from requorum.inventory.ansible.groups import Groups
 
 _DEEP_KEY = re.compile(rf"""^[ \t\[]*+(?:[\w"' -]++\.){{{MAX_DEPTH}}}""", re.MULTILINE)
-"""tomllib needs quadratic memory for the parts of a dotted key."""
+"""A pattern for dotted keys with too many parts. tomllib's memory use is quadratic in the number of parts."""
 
 
 def read(raw: bytes, groups: Groups, notes: list[str]) -> None:
-    """Add the hosts and groups of a file; raises Malformed."""
+    """Add the hosts and groups of a TOML inventory to ``groups``. Raises Malformed if it is invalid."""
     text = document.decode(raw)
     if _DEEP_KEY.search(text):
         raise OverLimit(input_files.TOO_DEEP)
     try:
         as_json = json.dumps(tomllib.loads(text), default=lambda date: date.isoformat())
     except ValueError as err:
-        raise Malformed(f"not TOML: {err}") from err
+        raise Malformed(f"invalid TOML: {err}") from err
     except RecursionError as err:
         raise OverLimit(input_files.TOO_DEEP) from err
-    top = document.json_value(as_json)
-    for name, body in top.items() if isinstance(top, dict) else ():
+    root = document.json_value(as_json)
+    for name, body in root.items() if isinstance(root, dict) else ():
         if isinstance(body, dict) and "children" in body:
             if not isinstance(body["children"], list) or not all(isinstance(child, str) for child in body["children"]):
-                raise Malformed(f"children of the group {name!r} must be a list of names")
+                raise Malformed(f"'children' in group {name!r} must be a list of names")
             body["children"] = dict.fromkeys(body["children"])
-    yaml.add(document.Document(value=top, lines={}), groups, notes)
+    yaml.add(document.Document(value=root, lines={}), groups, notes)

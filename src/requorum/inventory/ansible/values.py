@@ -1,4 +1,4 @@
-"""What an Ansible inventory says: its hosts, the groups they are in, and their variables."""
+"""The data types of a parsed Ansible inventory: hosts, their groups and their variables."""
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
@@ -9,20 +9,20 @@ from requorum.input_files import Malformed
 
 Reader = Literal["ansible-inventory", "own reader"]
 DerivedGroups = Mapping[str, Sequence[str]]
-"""Groups that a playbook fills with ``group_by``, each with the groups whose hosts join it."""
+"""A map from each group that a playbook creates with ``group_by`` to the groups that its hosts come from."""
 VAULT_MARK = b"$ANSIBLE_VAULT;"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Vaulted:
-    """A value encrypted with ansible-vault: it is set, and what it is nobody knows here. The ciphertext is not kept."""
+    """A placeholder for a value that is encrypted with ansible-vault. The ciphertext is not kept."""
 
 
 VAULTED = Vaulted()
 
 
 class OddKey(str):
-    """A mapping's key that was no string in the file, in the form that JSON gives it: 22 is "22", yes is "true"."""
+    """A non-string mapping key, converted to its JSON form. For example, 22 becomes "22" and yes becomes "true"."""
 
     __slots__ = ()
 
@@ -35,7 +35,12 @@ class Unsafe(str):
 
 @dataclass(slots=True, kw_only=True)
 class Gaps:
-    """What the built-in reader skipped. With ``needs_ansible``, Ansible may find more; with ``over_limit``, it must not try."""
+    """The parts of an inventory that the built-in reader skipped.
+
+    - ``notes``: messages for the operator.
+    - ``needs_ansible``: Ansible may find more hosts or variables.
+    - ``over_limit``: a file exceeds an input limit, so Ansible must not be run.
+    """
 
     notes: list[str] = field(default_factory=list)
     needs_ansible: bool = False
@@ -48,10 +53,11 @@ class PluginConfig(Malformed):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class AnsibleHost:
-    """One host. ``groups`` holds the direct and the inherited ones, sorted, without ``all``.
+    """A host in an Ansible inventory.
 
-    ``variables`` are merged by Ansible's precedence, and hold templates as they were written. They may hold passwords:
-    they are left out of the repr, so that no report shows them.
+    - ``groups``: its direct and inherited groups except ``all``, sorted by name.
+    - ``variables``: its variables, merged by Ansible's precedence, with templates unevaluated. They can contain
+      passwords, so they are omitted from the repr to keep them out of reports.
     """
 
     name: str
@@ -61,7 +67,7 @@ class AnsibleHost:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class AnsibleInventory:
-    """The hosts of one inventory, sorted by name. ``notes`` are sentences on what was passed over."""
+    """The hosts of an Ansible inventory, sorted by name. ``notes`` describes any input that was skipped."""
 
     hosts: tuple[AnsibleHost, ...]
     path: Path

@@ -18,15 +18,15 @@ KINDS = ("group_vars", "host_vars")
 def read(
     directory: Path, names: Iterable[str], settings: Settings, lister: Lister, gaps: Gaps
 ) -> dict[str, dict[str, object]]:
-    """Return the variables that ``directory`` holds for each of the groups or hosts ``names``; raises UsageError."""
+    """Return the variables in ``directory`` for each group or host in ``names``. Raises UsageError for an invalid file."""
     if not os.path.isdir(directory):
         return {}
-    # Ansible takes a name that is an absolute path for a chroot.
-    found = {name: _find(directory, name, settings, lister) for name in names if not name.startswith("/")}
-    for path in lister.reserve(path for paths in found.values() for path in paths):
+    # Ansible treats a name that is an absolute path as a chroot, and loads no vars files for it.
+    files = {name: _find(directory, name, settings, lister) for name in names if not name.startswith("/")}
+    for path in lister.reserve(path for paths in files.values() for path in paths):
         input_files.read(path)  # fail before the other files are parsed
     return {
-        name: combine((_variables(path, gaps) for path in paths), merge=settings.merge) for name, paths in found.items()
+        name: combine((_variables(path, gaps) for path in paths), merge=settings.merge) for name, paths in files.items()
     }
 
 
@@ -44,9 +44,12 @@ def check_limits(directory: Path, settings: Settings) -> None:
 
 
 def _find(directory: Path, name: str, settings: Settings, lister: Lister) -> list[Path]:
-    """Return the first of NAME, NAME.yml, NAME.yaml and NAME.json: one file, or all files below a directory."""
+    """Return the vars files of a group or host.
 
-    def wanted(path: Path) -> bool:
+    The first existing path among NAME, NAME.yml, NAME.yaml and NAME.json is used. A directory is searched recursively.
+    """
+
+    def include(path: Path) -> bool:
         suffix = os.path.splitext(path.name)[1]
         if path.name.startswith(".") or path.name.endswith("~"):
             return False
@@ -56,7 +59,7 @@ def _find(directory: Path, name: str, settings: Settings, lister: Lister) -> lis
         dot = "." if extension and "." not in extension else ""
         path = os.path.join(directory, name + dot + extension)
         if os.path.exists(path):
-            return list(lister.walk(Path(path), wanted)) if os.path.isdir(path) else [Path(path)]
+            return list(lister.walk(Path(path), include)) if os.path.isdir(path) else [Path(path)]
     return []
 
 
@@ -69,6 +72,6 @@ def _variables(path: Path, gaps: Gaps) -> dict[str, object]:
     with input_files.parsing(path):
         variables = document.parse(raw).value or {}
     if not isinstance(variables, dict):
-        raise UsageError(f"{path}: variables must be a mapping", hint="write one `name: value` a line")
+        raise UsageError(f"{path}: variables must be a mapping", hint="write one `name: value` pair per line")
     gaps.notes += [f"{path}: {key} is encrypted" for key, value in variables.items() if isinstance(value, Vaulted)]
     return variables

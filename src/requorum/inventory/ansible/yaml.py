@@ -11,25 +11,25 @@ _SECTIONS = ("vars", "children", "hosts")
 
 
 def read(raw: bytes, groups: Groups, notes: list[str]) -> None:
-    """Add what a file says to an inventory; raises Malformed."""
+    """Add the hosts and groups of a YAML or JSON inventory to ``groups``. Raises Malformed if it is invalid."""
     add(document.parse(raw), groups, notes)
 
 
 def add(parsed: document.Document, groups: Groups, notes: list[str]) -> None:
-    """Add the hosts and groups of a parsed file; raises Malformed."""
-    top = parsed.value
-    if not top:
-        raise Malformed("empty")
-    if not isinstance(top, dict):
-        raise Malformed("the top of a YAML inventory must be a mapping of groups")
-    if top.get("plugin"):
-        raise PluginConfig("it configures an inventory plugin, which only Ansible runs")
-    for name, body in top.items():
+    """Add the hosts and groups of a parsed inventory to ``groups``. Raises Malformed if its structure is invalid."""
+    root = parsed.value
+    if not root:
+        raise Malformed("the inventory is empty")
+    if not isinstance(root, dict):
+        raise Malformed("the top level of a YAML inventory must be a mapping of groups")
+    if root.get("plugin"):
+        raise PluginConfig("the file configures an inventory plugin, which requires Ansible")
+    for name, body in root.items():
         _YamlGroups(parsed, groups, notes).group(name, body)
 
 
 class _YamlGroups:
-    """``all: {hosts: {node1: {ip: …}}, children: {etcd: {hosts: {node1: }}}, vars: {…}}``."""
+    """A reader for nested groups, such as ``all: {children: {etcd: {hosts: {node1: }}}, vars: {…}}``."""
 
     def __init__(self, parsed: document.Document, groups: Groups, notes: list[str]) -> None:
         self.document = parsed
@@ -38,26 +38,26 @@ class _YamlGroups:
 
     def group(self, name: str, body: object) -> str:
         if body is not None and not isinstance(body, dict):
-            self.notes.append(f"{name!r} was passed over: it is no group")
+            self.notes.append(f"{name!r} was skipped because it is not a group definition")
             return name
         name = self.groups.add_group(name)
-        parts = body or {}
+        sections = body or {}
         for key in _SECTIONS:
-            if not isinstance(parts.get(key), dict | str | None):
-                what = f"{key} of the group {name!r} must be a mapping, not a {type(parts[key]).__name__}"
-                raise Malformed(what, self.document.line_of(body))
-        for key, part in parts.items():
+            if not isinstance(sections.get(key), dict | str | None):
+                problem = f"'{key}' in group {name!r} must be a mapping, not a {type(sections[key]).__name__}"
+                raise Malformed(problem, self.document.line_of(body))
+        for key, section in sections.items():
             if key in _SECTIONS:
                 try:
-                    self.part(name, key, {str(part): None} if isinstance(part, str) else part or {})
+                    self.part(name, key, {str(section): None} if isinstance(section, str) else section or {})
                 except Malformed as err:
-                    raise type(err)(err.what, err.line or self.document.line_of(part)) from err
-            elif part is not None:
-                self.notes.append(f"{key!r} of the group {name!r} was passed over: only hosts, children and vars count")
+                    raise type(err)(err.what, err.line or self.document.line_of(section)) from err
+            elif section is not None:
+                self.notes.append(f"key {key!r} in group {name!r} was skipped: only hosts, children and vars are valid")
         return name
 
-    def part(self, group: str, kind: str, part: Mapping[str, object]) -> None:
-        for name, body in part.items():
+    def part(self, group: str, kind: str, section: Mapping[str, object]) -> None:
+        for name, body in section.items():
             if kind == "vars":
                 self.groups.set_variable(group, name, body)
             elif kind == "children":
@@ -67,8 +67,8 @@ class _YamlGroups:
 
     def host(self, group: str, pattern: str, body: object) -> None:
         if isinstance(pattern, OddKey):
-            raise Malformed(f"the host {pattern} must be a string: write it in quotes")
+            raise Malformed(f"host name {pattern} must be a string; put it in quotes")
         if not isinstance(body, dict):
-            raise Malformed(f"the variables of the host {pattern!r} must be a mapping")
+            raise Malformed(f"the variables of host {pattern!r} must be a mapping")
         names, port = patterns.expand(pattern)
         self.groups.add_hosts(names, group, port, body)
