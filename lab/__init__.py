@@ -1,1 +1,1 @@
-"""Real hosts on this machine, laid out as Kubespray installs external etcd: for developers, tests and the tutorial."""
+"""A test lab of systemd containers that run etcd in Kubespray's layout, for development, tests and the tutorial."""

@@ -19,87 +19,90 @@ from lab.programs import LabError
 from requorum.errors import RequorumError
 
 SHOWN = 20
-"""So many lines of what an audit finds wrong are printed."""
+"""The maximum number of audit violations to print."""
 
 
 def named(command: Callable[..., Any]) -> Callable[..., Any]:
-    """Add the option that says which lab is meant."""
-    return click.option("--name", default="lab", show_default=True, help="Which lab.")(command)
+    """Add the ``--name`` option, which selects the lab."""
+    return click.option("--name", default="lab", show_default=True, help="Name of the lab.")(command)
 
 
 def passes_on(command: Callable[..., Any]) -> Callable[..., Any]:
-    """Load the lab by its name, and pass it instead."""
+    """Decorate a command so that it receives the Lab that ``--name`` selects."""
 
     @named
     @functools.wraps(command)
-    def loaded(name: str, **rest: Any) -> Any:
-        return command(Lab.load(name), **rest)
+    def loaded(name: str, **kwargs: Any) -> Any:
+        return command(Lab.load(name), **kwargs)
 
     return loaded
 
 
 @click.group(context_settings={"help_option_names": ["-h", "--help"]})
 def main() -> None:
-    """Real hosts on this machine, with external etcd as Kubespray installs it."""
+    """Manage lab hosts on this machine. By default, they run external etcd as Kubespray installs it."""
 
 
 @main.command()
 @named
 @click.option("--hosts", type=click.Choice(["1", "3", "5"]), default="3", show_default=True)
-@click.option("--user", type=click.Choice(["root", "etcd"]), default="root", show_default=True, help="Who runs etcd.")
-@click.option("--wal-dir", default="", metavar="DIR", help="Keep the WAL there (ETCD_WAL_DIR).")
-@click.option("--data-mount", is_flag=True, help="Make /var/lib/etcd a file system of its own.")
-@click.option("--jump", is_flag=True, help="Let admin in alone, through a jump host, with sudo.")
-@click.option("--no-python", multiple=True, metavar="HOST", help="This host has no Python; may be given again.")
-@click.option("--minimal-python", multiple=True, metavar="HOST", help="This host has only python3-minimal; likewise.")
+@click.option(
+    "--user", type=click.Choice(["root", "etcd"]), default="root", show_default=True, help="User that runs etcd."
+)
+@click.option("--wal-dir", default="", metavar="DIR", help="Store the WAL in DIR (ETCD_WAL_DIR).")
+@click.option("--data-mount", is_flag=True, help="Mount /var/lib/etcd as a separate file system.")
+@click.option("--jump", is_flag=True, help="Allow ssh only through a jump host, as the user admin with sudo.")
+@click.option("--no-python", multiple=True, metavar="HOST", help="Remove Python from HOST. Repeatable.")
+@click.option("--minimal-python", multiple=True, metavar="HOST", help="Leave only python3-minimal on HOST. Repeatable.")
 @click.option("--events", is_flag=True, help="Add a second cluster, etcd-events.")
-@click.option("--kubeadm", is_flag=True, help="etcd and the control plane as static pods, as kubeadm makes them.")
+@click.option("--kubeadm", is_flag=True, help="Use kubeadm to run etcd and the control plane as static pods.")
 @click.option(
     "--version",
     "kubernetes_version",
     type=click.Choice(kubernetes.VERSIONS),
-    help=f"Of Kubernetes. Default: {kubernetes.VERSION}, or {kubernetes.RECENT} with Kubespray or etcd 3.6 and later.",
+    help=f"Kubernetes version. Default: {kubernetes.VERSION}, or {kubernetes.RECENT} with Kubespray or etcd 3.6 "
+    "and later.",
 )
 @click.option(
     "--kubespray",
     is_flag=False,
     flag_value=next(iter(roles.TAGS)),
     metavar="[TAG]",
-    help=f"Have Kubespray's own roles install etcd, etcd-events and kubelet; tried: {', '.join(roles.TAGS)}.",
+    help=f"Install etcd, etcd-events and kubelet with Kubespray's roles. Tested tags: {', '.join(roles.TAGS)}.",
 )
-@click.option("--control-host", is_flag=True, help="Add a host with the control plane, made by kubeadm, and no etcd.")
-@click.option("--crictl", is_flag=True, help="Put crictl on hosts with a kubelet.")
-@click.option("--engine", type=click.Choice(["podman", "docker"]), help="etcd in a container that its unit starts.")
-@click.option("--no-etcdutl", is_flag=True, help="With --kubeadm: an image of etcd that has no etcdutl.")
+@click.option("--control-host", is_flag=True, help="Add a kubeadm control-plane host that does not run etcd.")
+@click.option("--crictl", is_flag=True, help="Install crictl on hosts with a kubelet.")
+@click.option("--engine", type=click.Choice(["podman", "docker"]), help="Run etcd in a container started by systemd.")
+@click.option("--no-etcdutl", is_flag=True, help="With --kubeadm, leave etcdutl out of the etcd image.")
 @click.option("--snapshot-count", type=int, default=100_000, show_default=True)
-@click.option("--quota", type=int, default=2_147_483_648, show_default=True, help="Of the database, in bytes.")
-@click.option("--etcd-dir", default="", metavar="DIR", help="Where etcd, etcdctl and etcdutl are.")
+@click.option("--quota", type=int, default=2_147_483_648, show_default=True, help="etcd backend quota in bytes.")
+@click.option("--etcd-dir", default="", metavar="DIR", help="Directory that contains etcd, etcdctl and etcdutl.")
 def up(
     name: str, hosts: str, kubernetes_version: str | None, engine: str | None, kubespray: str | None, **options: Any
 ) -> None:
-    """Make the hosts and start etcd on them."""
-    began = time.monotonic()
+    """Create the hosts and start etcd on them."""
+    started = time.monotonic()
     if kubespray in roles.TAGS and not options["etcd_dir"]:
         options["etcd_dir"] = str(etcds.folder_of(roles.TAGS[kubespray]))
     options |= {"kubernetes": kubernetes_version or "", "engine": engine or "", "kubespray": kubespray or ""}
     lab = Lab.up(name, hosts=int(hosts), **options)
-    click.echo(f"up in {time.monotonic() - began:.1f} s; every member is healthy", err=True)
+    click.echo(f"the lab started in {time.monotonic() - started:.1f} s; all members are healthy", err=True)
     _tell(lab)
 
 
 @main.command()
-@click.option("--all", "everything", is_flag=True, help="Everything that the soak needs as well.")
+@click.option("--all", "everything", is_flag=True, help="Also prepare the dependencies of the soak tests.")
 def prepare(everything: bool) -> None:
-    """Download or build, once, what the integration tests need: etcd versions, root file systems and Kubernetes."""
+    """Download or build the integration tests' etcd versions, root file systems and Kubernetes, and cache them."""
     for version in etcds.VERSIONS if everything else etcds.IN_CI:
         etcds.folder_of(version)
-    paired = str(etcds.folder_of(kubernetes.ETCD[kubernetes.VERSION]))
-    labs = [Options(), Options(engine="podman"), Options(kubeadm=True, etcd_dir=paired)]
+    etcd_dir = str(etcds.folder_of(kubernetes.ETCD[kubernetes.VERSION]))
+    labs = [Options(), Options(engine="podman"), Options(kubeadm=True, etcd_dir=etcd_dir)]
     if everything:
         labs += [Options(engine="docker"), Options(clocks=True), Options(kubeadm=True, kubernetes=kubernetes.NEWEST)]
     if os.geteuid() == 0:
-        for wanted in labs:
-            Lab.prepare(wanted.checked())
+        for options in labs:
+            Lab.prepare(options.checked())
         rootfs.install_programs(rootfs.FOR_TESTS)
     promtool.fetched()
     python38.fetched()
@@ -116,7 +119,7 @@ def prepare(everything: bool) -> None:
 @main.command()
 @named
 def down(name: str) -> None:
-    """End and remove everything of the lab."""
+    """Stop the lab and delete its hosts, network and files."""
     Lab.remove(name)
 
 
@@ -124,7 +127,7 @@ def down(name: str) -> None:
 @passes_on
 @click.argument("hosts", nargs=-1)
 def cut(lab: Lab, hosts: tuple[str, ...]) -> None:
-    """Cut the power of HOSTS, or of all hosts of etcd, at once."""
+    """Cut the power to HOSTS simultaneously (default: all etcd hosts)."""
     lab.cut(*hosts)
 
 
@@ -132,7 +135,7 @@ def cut(lab: Lab, hosts: tuple[str, ...]) -> None:
 @passes_on
 @click.argument("hosts", nargs=-1)
 def boot(lab: Lab, hosts: tuple[str, ...]) -> None:
-    """Switch HOSTS on, or all that are off."""
+    """Power on HOSTS (default: all hosts that are off)."""
     lab.boot(*hosts)
 
 
@@ -140,7 +143,7 @@ def boot(lab: Lab, hosts: tuple[str, ...]) -> None:
 @passes_on
 @click.argument("host")
 def block(lab: Lab, host: str) -> None:
-    """Drop packets to HOST's ssh port, until it is unblocked or boots."""
+    """Drop packets to HOST's ssh port until it is unblocked or rebooted."""
     lab.block(host)
 
 
@@ -148,17 +151,17 @@ def block(lab: Lab, host: str) -> None:
 @passes_on
 @click.argument("host")
 def unblock(lab: Lab, host: str) -> None:
-    """Let packets to HOST's ssh port pass again."""
+    """Stop dropping packets to HOST's ssh port."""
     lab.unblock(host)
 
 
 @main.command()
 @passes_on
 def status(lab: Lab) -> None:
-    """Say which hosts run and which members are healthy."""
+    """Show which hosts are running and which members are healthy."""
     healthy = lab.healthy() if network.path_of(lab.name).exists() else {}
     for host in lab.machines:
-        power = f"on (init is {host.pid})" if host.pid else "off"
+        power = f"on (init pid {host.pid})" if host.pid else "off"
         etcd = "" if not host.etcd_name else "healthy" if healthy.get(host.name) else "not healthy"
         click.echo(f"{host.name:6} {host.address:12} {power:20} {etcd:12} {host.root}".rstrip())
 
@@ -166,7 +169,7 @@ def status(lab: Lab) -> None:
 @main.command()
 @passes_on
 def env(lab: Lab) -> None:
-    """Print what to type to use the lab."""
+    """Print the environment variable and commands for using the lab."""
     _tell(lab)
 
 
@@ -175,7 +178,7 @@ def env(lab: Lab) -> None:
 @click.argument("host")
 @click.argument("command", nargs=-1, type=click.UNPROCESSED)
 def ssh(lab: Lab, host: str, command: tuple[str, ...]) -> None:
-    """Log in to HOST, or run COMMAND there."""
+    """Log in to HOST, or run COMMAND on it."""
     _become(lab, ["ssh", "-F", lab.ssh_config, host, *([shlex.join(command)] if len(command) > 1 else command)])
 
 
@@ -183,9 +186,9 @@ def ssh(lab: Lab, host: str, command: tuple[str, ...]) -> None:
 @passes_on
 @click.argument("command", nargs=-1, type=click.UNPROCESSED, required=True)
 def run(lab: Lab, command: tuple[str, ...]) -> None:
-    """Run COMMAND on the operator's side of the bridge."""
-    beside = Path(sys.executable).parent
-    program = shutil.which(command[0], path=f"{beside}{os.pathsep}{os.environ.get('PATH', os.defpath)}")
+    """Run COMMAND in the lab's network namespace, where the hosts are reachable."""
+    venv_bin = Path(sys.executable).parent
+    program = shutil.which(command[0], path=f"{venv_bin}{os.pathsep}{os.environ.get('PATH', os.defpath)}")
     _become(lab, [program or command[0], *command[1:]])
 
 
@@ -195,11 +198,17 @@ def run(lab: Lab, command: tuple[str, ...]) -> None:
 @click.option("--writers", type=int, default=8, show_default=True)
 @click.option("--seed", type=int, default=1, show_default=True)
 @click.option(
-    "--patience", type=int, default=3, show_default=True, help="Requests without an answer until it gives up."
+    "--patience",
+    type=int,
+    default=3,
+    show_default=True,
+    help="Stop a writer after this many consecutive requests get no response.",
 )
-@click.option("--out", type=click.Path(path_type=Path, dir_okay=False), required=True, help="JSON lines, appended.")
+@click.option(
+    "--out", type=click.Path(path_type=Path, dir_okay=False), required=True, help="JSON Lines file to append to."
+)
 def write(lab: Lab, seconds: float, writers: int, seed: int, patience: int, out: Path) -> None:
-    """Write to all members, and keep what was acknowledged."""
+    """Send writes to all members, and record which were acknowledged."""
     _be_inside(lab)
     count = load.write(lab, out, count=writers, seconds=seconds, seed=seed, patience=patience)
     click.echo(f"{count} writes acknowledged", err=True)
@@ -210,54 +219,54 @@ def write(lab: Lab, seconds: float, writers: int, seed: int, patience: int, out:
 @click.option(
     "--operations", type=click.Path(path_type=Path, exists=True, dir_okay=False), required=True, multiple=True
 )
-@click.option("--host", "hosts", multiple=True, metavar="HOST", help="Look there alone; may be given again.")
+@click.option("--host", "hosts", multiple=True, metavar="HOST", help="Check only this host. Repeatable.")
 @click.option("-o", "--output", type=click.Choice(["text", "json"]), default="text", show_default=True)
 def audit(lab: Lab, operations: tuple[Path, ...], hosts: tuple[str, ...], output: str) -> None:
-    """Look for every acknowledged write on every member; exit code 1 when one is lost or anything is wrong."""
+    """Check that every member has every acknowledged write. Exit with 1 if a write is lost or the data is wrong."""
     _be_inside(lab)
-    audited = load.audit(lab, load.read(operations), hosts)
+    result = load.audit(lab, load.read(operations), hosts)
     if output == "json":
-        click.echo(load.document(audited))
+        click.echo(load.document(result))
     else:
         click.echo(
-            f"acknowledged {audited.acknowledged}, lost {len(audited.lost)}, wrong {len(audited.wrong)}, "
-            f"unanswered but there {audited.surfaced}"
+            f"acknowledged {result.acknowledged}, lost {len(result.lost)}, wrong {len(result.wrong)}, "
+            f"applied but unacknowledged {result.surfaced}"
         )
-        for text in audited.wrong[:SHOWN]:
+        for text in result.wrong[:SHOWN]:
             click.echo(f"  {text}")
-        if len(audited.wrong) > SHOWN:
-            click.echo(f"  … and {len(audited.wrong) - SHOWN} more (-o json lists all)")
-    sys.exit(1 if audited.lost or audited.wrong else 0)
+        if len(result.wrong) > SHOWN:
+            click.echo(f"  … and {len(result.wrong) - SHOWN} more (use `-o json` to list all)")
+    sys.exit(1 if result.lost or result.wrong else 0)
 
 
 @main.command(context_settings={"ignore_unknown_options": True, "allow_interspersed_args": False})
 @passes_on
 @click.argument("words", nargs=-1, type=click.UNPROCESSED)
 def kubectl(lab: Lab, words: tuple[str, ...]) -> None:
-    """Ask the cluster that kubeadm made."""
+    """Run kubectl against the lab's Kubernetes cluster."""
     _become(lab, lab.kubectl_words(*words))
 
 
 def _be_inside(lab: Lab) -> None:
-    """Go on on the operator's side of the bridge."""
+    """Re-execute this command in the lab's network namespace, unless it is already running there."""
     if not network.inside(lab.name):
         _become(lab, [sys.executable, "-m", "lab", *sys.argv[1:]])
 
 
 def _become(lab: Lab, argv: list[str | Path]) -> None:
-    words = network.enter(lab.name, argv)
+    command = network.enter(lab.name, argv)
     sys.stdout.flush()
-    os.execvp(words[0], words)  # noqa: S606 - a list of words, no shell
+    os.execvp(command[0], command)  # noqa: S606 - an argument list, with no shell
 
 
 def _tell(lab: Lab) -> None:
     name = "" if lab.name == "lab" else f" --name {lab.name}"
     inventory = shlex.quote(str(lab.inventory / "hosts.yaml"))
     click.echo(f"export ANSIBLE_INVENTORY={inventory}")
-    click.echo(f"./dev lab run{name} requorum survey           # requorum on the operator's side of the bridge")
-    click.echo(f"./dev lab ssh{name} node1                     # a host")
-    click.echo(f"./dev lab run{name} bash                      # a shell on the operator's side")
-    click.echo(f"# ssh -F {lab.ssh_config}; certificates {lab.pki}; the disks of the hosts, also when they are off:")
+    click.echo(f"./dev lab run{name} requorum survey           # run requorum in the lab's network")
+    click.echo(f"./dev lab ssh{name} node1                     # log in to a host")
+    click.echo(f"./dev lab run{name} bash                      # open a shell in the lab's network")
+    click.echo(f"# ssh -F {lab.ssh_config}; certificates in {lab.pki}; host disks (accessible even when powered off):")
     for host in lab.machines:
         click.echo(f"#   {host.name}: {host.root}")
 

@@ -1,4 +1,4 @@
-"""How the operator gets in: a key pair, known_hosts, ssh_config, and an inventory in Kubespray's style."""
+"""Set up ssh access to the lab's hosts: keys, known_hosts, ssh_config and a Kubespray-style inventory."""
 
 import os
 from collections.abc import Sequence
@@ -13,7 +13,7 @@ KEY_TYPE = "ed25519"
 
 
 def make_keys(folder: Path, hosts: Sequence[str]) -> None:
-    """Write the operator's key pair (``id``) and a host key per host (``host-NAME``), known before the first login."""
+    """Generate the operator's key pair (``id``) and the host keys (``host-NAME``) ahead of the first login."""
     folder.mkdir(parents=True)
     folder.chmod(0o700)
     for name in ("id", *(f"host-{host}" for host in hosts)):
@@ -21,29 +21,31 @@ def make_keys(folder: Path, hosts: Sequence[str]) -> None:
 
 
 def login_user(jump: bool) -> str:
-    """Whom the operator logs in as."""
+    """Return the user name that the operator logs in with."""
     return "admin" if jump else "root"
 
 
 def write(folder: Path, keys: Path, places: Sequence[Place], options: Options) -> None:
-    """Write ``known_hosts``, ``ssh_config`` and ``inventory/`` into the lab's folder."""
-    known = folder / "known_hosts"
-    known.write_text(
-        "".join(f"{place.name},{place.address} {_public(keys / f'host-{place.name}')}\n" for place in places)
+    """Write ``known_hosts``, ``ssh_config`` and ``inventory/`` to the lab directory."""
+    known_hosts = folder / "known_hosts"
+    known_hosts.write_text(
+        "".join(
+            f"{identity.name},{identity.address} {_public(keys / f'host-{identity.name}')}\n" for identity in places
+        )
     )
     user, jump = login_user(options.jump), options.jump
     config = folder / "ssh_config"
     lines: list[str] = []
-    for place in places:
-        lines += [f"Host {place.name} {place.address}", f"  HostName {place.address}"]
-        lines += [f"  ProxyJump {JUMP}", ""] if jump and place.name != JUMP else [""]
+    for identity in places:
+        lines += [f"Host {identity.name} {identity.address}", f"  HostName {identity.address}"]
+        lines += [f"  ProxyJump {JUMP}", ""] if jump and identity.name != JUMP else [""]
     lines += ["Host *", f"  User {user}", f"  IdentityFile {_quoted(keys / 'id')}", "  IdentitiesOnly yes"]
-    lines += [f"  UserKnownHostsFile {_quoted(known)}", "  GlobalKnownHostsFile /dev/null"]
+    lines += [f"  UserKnownHostsFile {_quoted(known_hosts)}", "  GlobalKnownHostsFile /dev/null"]
     lines += ["  StrictHostKeyChecking yes", "  PasswordAuthentication no", "  ConnectTimeout 10"]
-    # The default takes ten times as long, at each of thousands of logins.
+    # The default key exchange is ten times slower, and the tests log in thousands of times.
     lines += ["  KexAlgorithms curve25519-sha256"]
     config.write_text("\n".join(lines) + "\n")
-    nodes = [place for place in places if place.name != JUMP]
+    nodes = [identity for identity in places if identity.name != JUMP]
     groups = kubespray.groups_of(nodes)
     inventory = folder / "inventory"
     (inventory / "group_vars" / "all").mkdir(parents=True)
@@ -55,7 +57,10 @@ def write(folder: Path, keys: Path, places: Sequence[Place], options: Options) -
 
 
 def write_sshd(root: Path, keys: Path, place: Place, jump_address: str) -> None:
-    """Give a host its key and its settings; with ``jump_address``, admin alone gets in, and from there alone."""
+    """Install a host's ssh keys and sshd settings.
+
+    If ``jump_address`` is set, only admin can log in, and only through the jump host.
+    """
     for path in (keys / f"host-{place.name}", keys / f"host-{place.name}.pub"):
         target = root / "etc/ssh" / f"ssh_host_{KEY_TYPE}_key{path.suffix}"
         target.write_bytes(path.read_bytes())
@@ -66,20 +71,20 @@ def write_sshd(root: Path, keys: Path, place: Place, jump_address: str) -> None:
         lines += ["PermitRootLogin no", f"AllowUsers {allowed}"]
     (root / "etc/ssh/sshd_config.d/lab.conf").write_text("\n".join(lines) + "\n")
     for user, home in (("root", "root"), ("admin", "home/admin")):
-        folder = root / home / ".ssh"
-        folder.mkdir(mode=0o700, exist_ok=True)
-        (folder / "authorized_keys").write_text(_public(keys / "id") + "\n")
+        directory = root / home / ".ssh"
+        directory.mkdir(mode=0o700, exist_ok=True)
+        (directory / "authorized_keys").write_text(_public(keys / "id") + "\n")
         uid, gid = ids_of(root, user)
-        os.chown(folder, uid, gid)
-        os.chown(folder / "authorized_keys", uid, gid)
+        os.chown(directory, uid, gid)
+        os.chown(directory / "authorized_keys", uid, gid)
 
 
 def ids_of(root: Path, user: str) -> tuple[int, int]:
-    """A user's and its group's number on a host."""
+    """Return the uid and gid of a user on a lab host."""
     for line in (root / "etc/passwd").read_text().splitlines():
-        words = line.split(":")
-        if words[0] == user:
-            return int(words[2]), int(words[3])
+        fields = line.split(":")
+        if fields[0] == user:
+            return int(fields[2]), int(fields[3])
     raise KeyError(user)
 
 

@@ -1,4 +1,4 @@
-"""A real kube-apiserver on a one-member etcd, both on loopback. Needs no root."""
+"""Run a real kube-apiserver and a single-member etcd on loopback, without root privileges."""
 
 import http.client
 import json
@@ -23,7 +23,7 @@ LEASES = "/apis/coordination.k8s.io/v1/namespaces/kube-node-lease/leases"
 
 
 class ApiServer:
-    """The server and a client for it. ``inventory`` and ``kubeconfig`` are the files that requorum needs."""
+    """A kube-apiserver process and its client. ``inventory`` and ``kubeconfig`` are the files to pass to requorum."""
 
     def __init__(self, folder: Path, etcd_dir: Path) -> None:
         self.folder = folder
@@ -48,7 +48,7 @@ class ApiServer:
         self.kubeconfig.write_text(json.dumps(config))
 
     def start(self) -> None:
-        """Start the server and wait until it is ready; raises LabError."""
+        """Start the API server and wait until it is ready. Raises LabError if it exits or times out."""
         key, log = self.folder / "pki/member-api-key.pem", self.folder / "apiserver.log"
         flags = {
             "etcd-servers": self.etcd.client_url,
@@ -86,12 +86,15 @@ class ApiServer:
             self._connections.popitem()[1].close()
 
     def request(self, method: str, path: str, body: object = None) -> Any:
-        """Send a request from any thread, and return the decoded answer; raises LabError. PATCH is a merge patch."""
+        """Send a request and return the decoded response. Raises LabError on failure.
+
+        This method is thread-safe. A PATCH is sent as a JSON merge patch.
+        """
         connection = self._connections.setdefault(
             threading.get_ident(), http.client.HTTPSConnection("127.0.0.1", self._port, context=self._tls, timeout=120)
         )
         if connection.sock and select.select([connection.sock], [], [], 0)[0]:
-            connection.close()  # the server has ended an idle connection
+            connection.close()  # the server closed the idle connection
         content = "application/merge-patch+json" if method == "PATCH" else "application/json"
         headers = {"Authorization": f"Bearer {self._token}", "Content-Type": content, "User-Agent": "kubelet"}
         try:
@@ -106,14 +109,14 @@ class ApiServer:
         return json.loads(text) if text.startswith("{") else text
 
     def node_names(self, *, cordoned: bool) -> list[str]:
-        """Return the nodes that are cordoned, or those that are not."""
-        found = self.request("GET", f"{NODES}?fieldSelector=spec.unschedulable={json.dumps(cordoned)}")
-        return [node["metadata"]["name"] for node in found["items"]]
+        """Return the names of the cordoned nodes, or of the schedulable nodes if ``cordoned`` is false."""
+        nodes = self.request("GET", f"{NODES}?fieldSelector=spec.unschedulable={json.dumps(cordoned)}")
+        return [node["metadata"]["name"] for node in nodes["items"]]
 
 
 @contextmanager
 def running(folder: Path, etcd_dir: Path) -> Iterator[ApiServer]:
-    """Run etcd and the API server with their files in ``folder``."""
+    """Run etcd and the API server for the duration of the block, with their files in ``directory``."""
     server = ApiServer(folder, etcd_dir)
     members = []
     try:

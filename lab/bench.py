@@ -1,7 +1,8 @@
-"""What a recovery takes on real hosts, against the written procedure and its floor, in one run on the same hosts.
+"""Benchmark a recovery on lab hosts against the manual procedure and a lower bound (the "floor").
 
-Measured is from the first command to all endpoints healthy and services back. Absolute times move with the machine;
-the ratio does not, and it is only believed while the script's phases look as they do elsewhere.
+All three run on the same hosts. Each is timed from its first command until all endpoints are healthy and the services
+are running. Absolute times depend on the machine, so compare the ratios. The benchmark fails if the phases of the
+manual procedure are out of proportion to the reference timings.
 """
 
 import json
@@ -29,23 +30,25 @@ from requorum.etcdfiles.wal import scan, waldir
 
 REFERENCE_MB = 161
 REFERENCE = {"stop": 2.6, "survey": 1.5, "set aside": 1.4, "ship": 3.8, "restore": 1.9, "start": 4.1, "services": 1.3}
-"""Seconds of each phase of the script, three hosts, 161 MB, on the machine that the procedure was first timed on."""
+"""The seconds that each phase of the manual procedure took on the reference machine, with three hosts and a 161 MB db."""
 GROWS = {"survey": 0.6, "ship": 3.0, "restore": 1.4}
-"""How much of a phase is due to the size of the db, at 161 MB."""
+"""The seconds of each reference phase that scale with the db size, measured at 161 MB."""
 FACTOR = 4.0
-"""How far a phase may lie from the reference, scaled by the machine of the day, before nothing is believed. Phases that are
-mostly ssh's own start and phases that are mostly bytes do not scale alike: a fast processor may have a slow disk."""
+"""The factor by which a phase may deviate from the reference, after scaling for this machine's speed.
+
+The tolerance is wide because some phases depend on ssh startup and others on I/O, and a fast CPU can have a slow disk.
+"""
 SECONDS = 900.0
 STALLED = 10.0
 QUOTA = 2 << 30
-"""etcd's own: a larger db wants a larger one."""
+"""etcd's default backend quota in bytes. The benchmark raises it for larger dbs."""
 AFTERWARDS = ("finish snapshot", "unpin images", "unlock")
-"""Steps after all endpoints are healthy and the services are back: they are in the phases, not in the total."""
+"""The steps that run after the cluster is back in service. They are reported as phases but excluded from the total."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Timed:
-    """One recovery: all of it, and its phases, in seconds."""
+    """The duration of one recovery in seconds, in total and per phase."""
 
     total: float
     phases: dict[str, float]
@@ -56,12 +59,14 @@ class Timed:
 @click.option(
     "--against",
     type=click.Path(exists=True, file_okay=False, resolve_path=True, path_type=Path),
-    help="A checkout of an earlier state: surveys are timed against it too.",
+    help="Checkout of an earlier commit to compare survey times with.",
 )
 @click.pass_context
 def bench(context: click.Context, output: str, against: Path | None) -> None:
-    """Measure requorum against the plain tools, in one run: how fast etcd's files are read; with `lab`, what a recovery
-    takes on real hosts."""
+    """Benchmark requorum against the standard etcd tools.
+
+    Without a subcommand, measure how fast etcd's files are read.
+    """
     if context.invoked_subcommand is not None:
         return
     measured = benchfiles.measure(Path(Options().checked().etcd_dir), against)
@@ -78,9 +83,9 @@ bench.add_command(benchinventory.command)
 
 
 @bench.command("memory")
-@click.option("--keys", default=benchmemory.KEYS, show_default=True, help="How many keys of 4 kB the db has.")
+@click.option("--keys", default=benchmemory.KEYS, show_default=True, help="Number of 4 kB keys in the db.")
 def bench_memory(keys: int) -> None:
-    """The memory of each of requorum's processes while it reads a large db in full, here and on a host."""
+    """Measure each process's peak memory while a large db is read in full, both by the CLI and by the host agent."""
     click.echo(json.dumps(benchmemory.measure(keys), indent=1))
 
 
@@ -92,10 +97,10 @@ def bench_memory(keys: int) -> None:
     multiple=True,
     default=(500, 5000),
     show_default=True,
-    help="The number of nodes; may be repeated.",
+    help="Number of nodes. Repeatable.",
 )
 def bench_nodes(counts: tuple[int, ...]) -> None:
-    """Time and memory of a shutdown and a startup against a real API server with many nodes."""
+    """Measure the time and memory of a shutdown and a startup, using a real API server with many nodes."""
     try:
         etcd_dir = Path(Options().checked().etcd_dir)
         click.echo(json.dumps({"runs": [benchnodes.measure(count, etcd_dir) for count in counts]}, indent=1))
@@ -104,13 +109,13 @@ def bench_nodes(counts: tuple[int, ...]) -> None:
 
 
 @bench.command("lab")
-@click.option("--mb", "sizes", default="200,1000", show_default=True, help="Sizes of the db in MB.")
-@click.option("--rounds", type=click.IntRange(1, 9), default=3, show_default=True, help="How often each is done.")
+@click.option("--mb", "sizes", default="200,1000", show_default=True, help="Comma-separated db sizes in MB.")
+@click.option("--rounds", type=click.IntRange(1, 9), default=3, show_default=True, help="Number of runs per method.")
 @click.option("--hosts", type=click.Choice(["1", "3", "5"]), default="3", show_default=True)
-@click.option("--kubeadm", is_flag=True, help="On hosts where kubeadm made etcd and the control plane.")
+@click.option("--kubeadm", is_flag=True, help="Use kubeadm to install etcd and the control plane.")
 @click.option("-o", "--output", type=click.Choice(["text", "json"]), default="text", show_default=True)
 def bench_lab(sizes: str, rounds: int, hosts: str, kubeadm: bool, output: str) -> None:
-    """From the first command to all endpoints healthy and services back: by hand, requorum, and the floor."""
+    """Time a full recovery on lab hosts, comparing requorum with the manual procedure and a lower bound."""
     name = f"bench{os.getpid() % 10000}"
     work = Path(tempfile.mkdtemp(prefix="requorum-bench-"))
     runs = []
@@ -131,23 +136,27 @@ def bench_lab(sizes: str, rounds: int, hosts: str, kubeadm: bool, output: str) -
         shutil.rmtree(work, ignore_errors=True)
     if output == "json":
         click.echo(json.dumps({"runs": runs}, indent=1))
-    odd = [f"{run['db_mb']} MB: {text}" for run in runs for text in run.pop("odd", [])]
-    if odd:
-        click.echo("error: the script's phases do not look as elsewhere:\n" + "\n".join(odd), err=True)
+    outliers = [f"{run['db_mb']} MB: {text}" for run in runs for text in run.pop("odd", [])]
+    if outliers:
+        click.echo(
+            "error: the results are unreliable, because the manual procedure deviated from its reference timings:\n"
+            + "\n".join(outliers),
+            err=True,
+        )
         sys.exit(1)
 
 
 @bench.command("shutdown")
 @click.option("--mb", default=200, show_default=True, help="Size of the db in MB.")
-@click.option("--rounds", type=click.IntRange(1, 9), default=3, show_default=True, help="How often each is done.")
+@click.option("--rounds", type=click.IntRange(1, 9), default=3, show_default=True, help="Number of runs per method.")
 @click.option("-o", "--output", type=click.Choice(["text", "json"]), default="text", show_default=True)
 def bench_shutdown(mb: int, rounds: int, output: str) -> None:
-    """The seconds of each phase of a shutdown and a startup, against the same commands in a script: the middle round of each."""
+    """Time each phase of a shutdown and a startup against an equivalent script, and report the median round."""
     try:
         lab = Lab.up(f"bench{os.getpid() % 10000}", quota=max(4 * mb << 20, QUOTA))
         try:
             _fill(lab, mb)
-            timed = [
+            timings = [
                 {"by_hand": benchpower.by_hand(lab), "requorum": benchpower.by_requorum(lab)} for _ in range(rounds)
             ]
         finally:
@@ -156,15 +165,17 @@ def bench_shutdown(mb: int, rounds: int, output: str) -> None:
         raise click.ClickException(str(err)) from err
     report: dict[str, Any] = {"db_mb": mb}
     for command in ("shutdown", "startup"):
-        report[command] = sides = {}
-        for who in timed[0]:
-            middle = sorted((one[who][command] for one in timed), key=lambda phases: phases["total"])[rounds // 2]
-            sides[who] = {name: round(seconds, 2) for name, seconds in middle.items()}
+        report[command] = by_method = {}
+        for method in timings[0]:
+            median = sorted((timing[method][command] for timing in timings), key=lambda phases: phases["total"])[
+                rounds // 2
+            ]
+            by_method[method] = {name: round(seconds, 2) for name, seconds in median.items()}
             if output == "text":
                 click.echo(
-                    f"{command}, {who}: " + ", ".join(f"{name} {seconds:.1f}" for name, seconds in middle.items())
+                    f"{command}, {method}: " + ", ".join(f"{name} {seconds:.1f}" for name, seconds in median.items())
                 )
-        report[f"{command}_ratio"] = round(sides["requorum"]["total"] / sides["by_hand"]["total"], 2)
+        report[f"{command}_ratio"] = round(by_method["requorum"]["total"] / by_method["by_hand"]["total"], 2)
     if output == "json":
         click.echo(json.dumps(report, indent=1))
 
@@ -174,73 +185,78 @@ def _show(run: dict[str, Any]) -> None:
         f"{run['db_mb']} MB: by hand {run['by_hand_seconds']:.1f} s, requorum {run['requorum_seconds']:.1f} s "
         f"(ratio {run['ratio']:.2f}), floor {run['floor_seconds']:.1f} s (ratio {run['floor_ratio']:.2f})"
     )
-    for who, phases in run["phases"].items():
-        click.echo(f"  {who}: " + ", ".join(f"{name} {seconds:.1f}" for name, seconds in phases.items()))
+    for method, phases in run["phases"].items():
+        click.echo(f"  {method}: " + ", ".join(f"{name} {seconds:.1f}" for name, seconds in phases.items()))
 
 
 def _one_size(lab: Lab, megabytes: int, rounds: int, work: Path) -> dict[str, Any]:
     _fill(lab, megabytes)
     times: dict[str, list[Timed]] = {"by hand": [], "requorum": [], "floor": []}
     for number in range(rounds):
-        for who, recover in (("by hand", _by_hand), ("requorum", _requorum), ("floor", _floor)):
+        for method, recover in (("by hand", _by_hand), ("requorum", _requorum), ("floor", _floor)):
             _disaster(lab, work, megabytes)
-            timed = recover(lab, work, megabytes)
+            timing = recover(lab, work, megabytes)
             lab.wait_healthy(120)
-            click.echo(f"{megabytes} MB, round {number + 1}, {who}: {timed.total:.1f} s", err=True)
-            times[who].append(timed)
+            click.echo(f"{megabytes} MB, round {number + 1}, {method}: {timing.total:.1f} s", err=True)
+            times[method].append(timing)
             _forget(lab)
-    # Members that wait for each other in their first check cost the script up to a minute now and then: that is no floor.
-    least = min(timed.phases["start"] for timed in (*times["floor"], *times["by hand"]))
-    times["floor"] = [_unstalled(timed, least) for timed in times["floor"]]
-    best = {who: statistics.median(timed.total for timed in timings) for who, timings in times.items()}
+    # Members sometimes wait up to a minute for each other in the initial corruption check. A lower bound must not
+    # include that stall.
+    fastest_start = min(timing.phases["start"] for timing in (*times["floor"], *times["by hand"]))
+    times["floor"] = [_unstalled(timing, fastest_start) for timing in times["floor"]]
+    medians = {method: statistics.median(timing.total for timing in timings) for method, timings in times.items()}
     phases = {
-        who: {
-            name: round(statistics.median(timed.phases.get(name, 0.0) for timed in timings), 2)
+        method: {
+            name: round(statistics.median(timing.phases.get(name, 0.0) for timing in timings), 2)
             for name in timings[0].phases
         }
-        for who, timings in times.items()
+        for method, timings in times.items()
     }
     return {
         "db_mb": megabytes,
-        "by_hand_seconds": round(best["by hand"], 2),
-        "requorum_seconds": round(best["requorum"], 2),
-        "ratio": round(best["requorum"] / best["by hand"], 3),
-        "floor_seconds": round(best["floor"], 2),
-        "floor_ratio": round(best["requorum"] / best["floor"], 3),
+        "by_hand_seconds": round(medians["by hand"], 2),
+        "requorum_seconds": round(medians["requorum"], 2),
+        "ratio": round(medians["requorum"] / medians["by hand"], 3),
+        "floor_seconds": round(medians["floor"], 2),
+        "floor_ratio": round(medians["requorum"] / medians["floor"], 3),
         "phases": phases,
         "odd": [] if lab.options.kubeadm or len(lab.hosts) != 3 else _odd(phases["by hand"], megabytes),
     }
 
 
-def _unstalled(timed: Timed, least: float) -> Timed:
-    """A round with the ``least`` seconds that a start took, where its own took far longer."""
-    over = timed.phases["start"] - least
-    return Timed(total=timed.total - over, phases=timed.phases | {"start": least}) if over > STALLED else timed
+def _unstalled(timing: Timed, fastest_start: float) -> Timed:
+    """Return the timing with its start phase reduced to ``fastest_start`` seconds if that phase stalled."""
+    excess = timing.phases["start"] - fastest_start
+    return (
+        Timed(total=timing.total - excess, phases=timing.phases | {"start": fastest_start})
+        if excess > STALLED
+        else timing
+    )
 
 
 def _odd(phases: dict[str, float], megabytes: int) -> list[str]:
-    """The script's phases that lie far from the reference, once scaled by the machine of the day."""
+    """Describe the manual phases that deviate too far from the reference, after scaling for this machine's speed."""
     expected = {
         name: seconds + GROWS.get(name, 0.0) * (megabytes / REFERENCE_MB - 1) for name, seconds in REFERENCE.items()
     }
     expected["start"] += 2 * (byhand.apart(megabytes) - byhand.apart(REFERENCE_MB))
     scale = statistics.median(phases[name] / seconds for name, seconds in expected.items())
     return [
-        f"{name} took {phases[name]:.1f} s, {seconds * scale:.1f} s were expected"
+        f"{name} took {phases[name]:.1f} s, expected {seconds * scale:.1f} s"
         for name, seconds in expected.items()
         if not 1 / FACTOR <= phases[name] / (seconds * scale) <= FACTOR
     ]
 
 
 def _fill(lab: Lab, megabytes: int) -> None:
-    """Give all members the same db of that size."""
+    """Restore all members from the same snapshot of about ``megabytes`` MB."""
     etcdutl = Path(lab.options.etcd_dir) / "etcdutl"
-    saved = filler.snapshot(megabytes, Path(lab.options.etcd_dir))
+    snapshot = filler.snapshot(megabytes, Path(lab.options.etcd_dir))
     lab.cut()
     names = {host.name: host.name if lab.options.kubeadm else host.etcd_name for host in lab.hosts}
     members = ",".join(f"{names[host.name]}=https://{host.address}:{MAIN.peer_port}" for host in lab.hosts)
     for host in lab.hosts:
-        words = [
+        args = [
             "--name",
             names[host.name],
             "--initial-cluster",
@@ -248,31 +264,33 @@ def _fill(lab: Lab, megabytes: int) -> None:
             "--initial-cluster-token",
             f"fill-{megabytes}",
         ]
-        words += ["--initial-advertise-peer-urls", f"https://{host.address}:{MAIN.peer_port}"]
-        filler.restore_on(host.root, etcdutl, saved, words)
-    os.sync()  # or a disk that still writes all that keeps the members from writing
+        args += ["--initial-advertise-peer-urls", f"https://{host.address}:{MAIN.peer_port}"]
+        filler.restore_on(host.root, etcdutl, snapshot, args)
+    os.sync()  # otherwise writeback of the restored data stalls the members' writes
     lab.boot()
     lab.wait_healthy(120)
 
 
 def _disaster(lab: Lab, work: Path, megabytes: int) -> None:
-    """A client writes, the power is cut, and a bit flips in every log: no member can start. Members that were just restored read
-    all their data first, and their disks are one."""
-    out, seconds = work / f"operations-{time.monotonic_ns()}", 30 + megabytes // 10
-    child = loads.start(lab, out, count=4, seconds=seconds)
+    """Cut the power under write load, then flip a bit in every WAL so that no member can start.
+
+    The timeout grows with the db size, because newly restored members first read all their data from one shared disk.
+    """
+    operations_file, seconds = work / f"operations-{time.monotonic_ns()}", 30 + megabytes // 10
+    child = loads.start(lab, operations_file, count=4, seconds=seconds)
     try:
-        loads.wait_for(out, 400, seconds)
+        loads.wait_for(operations_file, 400, seconds)
         lab.cut()
     finally:
         loads.stop(child)
-        out.unlink(missing_ok=True)
+        operations_file.unlink(missing_ok=True)
     for host in lab.hosts:
         flip(host.root / "var/lib/etcd")
     lab.boot()
 
 
 def flip(data_dir: Path) -> None:
-    """Flip a bit of a log entry that the db holds already."""
+    """Flip a bit in a WAL entry that has already been applied to the db."""
     index = dbfile.read_facts(str(data_dir / "member/snap/db")).consistent_index
     records = [
         record
@@ -288,12 +306,12 @@ def flip(data_dir: Path) -> None:
 
 
 def _forget(lab: Lab) -> None:
-    """Remove what a recovery set aside, from outside."""
+    """Delete the files that a recovery set aside on the hosts' disks."""
     for host in lab.hosts:
         for name in ("etcd.bak", "etcd.requorum"):
             shutil.rmtree(host.root / "var/lib" / name, ignore_errors=True)
-        for kept in (host.root / "etc").glob("etcd.env.requorum-*"):
-            kept.unlink()
+        for backup in (host.root / "etc").glob("etcd.env.requorum-*"):
+            backup.unlink()
         shutil.rmtree(host.root / "etc/kubernetes/manifests.requorum", ignore_errors=True)
 
 
@@ -308,12 +326,12 @@ def _floor(lab: Lab, work: Path, megabytes: int) -> Timed:
 def _script(lab: Lab, work: Path, megabytes: int, *, parallel: bool) -> Timed:
     path = work / "procedure.sh"
     path.write_text(byhand.script(lab, megabytes, parallel=parallel, scratch=str(work)))
-    done = lab.operator(["bash", path], capture_output=True, text=True, timeout=SECONDS)
-    if done.returncode:
-        raise LabError(f"the procedure failed: {done.stderr[-600:]}")
-    begun = [line.split() for line in done.stdout.splitlines() if line.startswith("phase ")]
-    names = [" ".join(words[1:-1]) for words in begun]
-    times = [float(words[-1]) for words in begun]
+    result = lab.operator(["bash", path], capture_output=True, text=True, timeout=SECONDS)
+    if result.returncode:
+        raise LabError(f"the manual procedure failed: {result.stderr[-600:]}")
+    markers = [line.split() for line in result.stdout.splitlines() if line.startswith("phase ")]
+    names = [" ".join(words[1:-1]) for words in markers]
+    times = [float(words[-1]) for words in markers]
     phases = {name: round(times[number + 1] - times[number], 2) for number, name in enumerate(names[:-1])}
     return Timed(total=times[-1] - times[0], phases=phases)
 
@@ -326,37 +344,40 @@ def _requorum(lab: Lab, work: Path, _: int) -> Timed:
     env["REQUORUM_STATE_DIR"] = str(state)
     env["PATH"] = path_of_operator()
     inventory = lab.inventory / "hosts.yaml"
-    looked = lab.operator([*command, "survey", "-i", inventory, "-o", "json"], capture_output=True, text=True, env=env)
-    name = json.loads(looked.stdout)["verdict"]["cluster"]
-    began = time.time()
-    done = lab.operator(
+    survey = lab.operator([*command, "survey", "-i", inventory, "-o", "json"], capture_output=True, text=True, env=env)
+    name = json.loads(survey.stdout)["verdict"]["cluster"]
+    started = time.time()
+    result = lab.operator(
         [*command, "recover", "-i", inventory, "--yes", "--confirm", name, "-o", "json"],
         capture_output=True,
         text=True,
         env=env,
         timeout=SECONDS,
     )
-    if done.returncode:
-        raise LabError(f"requorum recover ended with {done.returncode}: {done.stderr[-800:]}")
-    phases = _phases(state, began, time.time())
-    back = sum(seconds for name, seconds in phases.items() if name not in AFTERWARDS)
-    return Timed(total=back, phases=phases)
+    if result.returncode:
+        raise LabError(f"`requorum recover` exited with code {result.returncode}: {result.stderr[-800:]}")
+    phases = _phases(state, started, time.time())
+    total = sum(seconds for name, seconds in phases.items() if name not in AFTERWARDS)
+    return Timed(total=total, phases=phases)
 
 
-def _phases(state: Path, began: float, ended: float) -> dict[str, float]:
-    """How long each kind of step took, from the journal; what comes before the first is the survey and the plan."""
+def _phases(state: Path, started: float, ended: float) -> dict[str, float]:
+    """Return the seconds spent on each kind of step, according to the journal.
+
+    The time before the first step is reported as "survey and plan".
+    """
 
     (journal,) = state.glob("runs/*/journal.jsonl")
-    first: dict[str, float] = {}
+    starts: dict[str, float] = {}
     for line in journal.read_text().splitlines():
         record = json.loads(line)
         kind = record["step"].split("/")[0].partition("-")[2].replace("-", " ") if record["step"] else ""
         if kind and record["event"] == "begin":
-            first.setdefault(kind, datetime.fromisoformat(record["at"]).timestamp())
-    kinds = list(first)
-    ends = [first[kind] for kind in kinds[1:]] + [ended]
-    seconds = {"survey and plan": round(first[kinds[0]] - began, 2)}
-    seconds.update({kind: round(end - first[kind], 2) for kind, end in zip(kinds, ends, strict=True)})
+            starts.setdefault(kind, datetime.fromisoformat(record["at"]).timestamp())
+    kinds = list(starts)
+    ends = [starts[kind] for kind in kinds[1:]] + [ended]
+    seconds = {"survey and plan": round(starts[kinds[0]] - started, 2)}
+    seconds.update({kind: round(end - starts[kind], 2) for kind, end in zip(kinds, ends, strict=True)})
     return seconds
 
 

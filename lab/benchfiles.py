@@ -1,6 +1,6 @@
-"""How fast etcd's files are read, against etcdutl on the same files in the same run; and how much memory it takes.
+"""Benchmark the time and memory needed to read etcd's files, compared with etcdutl on the same files.
 
-Measured are ratios: absolute times move with the machine. A cold run begins with the file dropped from the page cache.
+Absolute times depend on the machine, so compare the ratios. A cold run first evicts the file from the page cache.
 """
 
 import os
@@ -29,12 +29,14 @@ TAIL = 10_000
 ROUNDS = 5
 SECONDS = 900.0
 MEMORY_EACH = 0.02
-"""Seconds between two looks at a command's memory."""
+"""The interval between memory samples, in seconds."""
 
 
 def measure(etcd_dir: Path, against: Path | None = None) -> dict[str, Any]:
-    """All of it; needs some 8 GB of room for temporary files. ``against`` is a checkout of an earlier state, whose surveys
-    are timed in turns with this one's."""
+    """Run all file benchmarks. They need about 8 GB of temporary disk space.
+
+    ``against`` is a checkout of an earlier commit. Its surveys are timed alternately with those of this checkout.
+    """
     work = Path(tempfile.mkdtemp(prefix="requorum-bench-"))
     try:
         return {
@@ -47,7 +49,7 @@ def measure(etcd_dir: Path, against: Path | None = None) -> dict[str, Any]:
 
 
 def _one_db(db: Path, etcdutl: Path) -> dict[str, Any]:
-    """The revision and the hash of one db, against ``etcdutl snapshot status``, which reads all of it for both."""
+    """Time reading a db's revision and hash, compared with ``etcdutl snapshot status``, which reads the whole file."""
 
     def status() -> None:
         subprocess.run([etcdutl, "snapshot", "status", db], check=True, capture_output=True, timeout=SECONDS)
@@ -72,10 +74,10 @@ def _one_db(db: Path, etcdutl: Path) -> dict[str, Any]:
 
 
 class _Hash(verify.Walk):
-    """What ``snapshot status`` does, and no more: the tree is checked, its items are counted and hashed."""
+    """A db walk that does only the work of ``etcdutl snapshot status``: check the tree, and count and hash its items."""
 
     def key_leaves(self, leaves: Leaves) -> None:
-        """Not what the records say."""
+        """Hash the records without decoding them."""
         self.content.add_leaves(leaves)
 
 
@@ -85,11 +87,11 @@ def _hashed(db: Path) -> None:
 
 
 def _surveys(work: Path, etcd_dir: Path, against: Path | None) -> dict[str, Any]:
-    """A survey of three members, quick and in full; and of one, by its size."""
-    three = [_restored(work / f"m{number}", MEMBER_MB, etcd_dir) for number in (1, 2, 3)]
-    quick, quick_memory = _child("survey", *three)
-    full, full_memory = _child("survey", "--verify", *three)
-    ratios = {"survey_3x1gb_ratios": _ratios(three, against)} if against else {}
+    """Time a quick and a full survey of three members, and a survey of one member at different db sizes."""
+    data_dirs = [_restored(work / f"m{number}", MEMBER_MB, etcd_dir) for number in (1, 2, 3)]
+    quick, quick_memory = _child("survey", *data_dirs)
+    full, full_memory = _child("survey", "--verify", *data_dirs)
+    ratios = {"survey_3x1gb_ratios": _ratios(data_dirs, against)} if against else {}
     by_size = {}
     for megabytes in FLAT_MB:
         path = _restored(work / f"flat-{megabytes}", megabytes, etcd_dir)
@@ -105,37 +107,36 @@ def _surveys(work: Path, etcd_dir: Path, against: Path | None) -> dict[str, Any]
 
 
 def _ratios(dirs: Sequence[Path], against: Path) -> dict[str, float]:
-    """How many times as long a survey takes as with an earlier state of the code, quick and in full; the best of several
-    turns each."""
-    own, other = dict(os.environ), {**os.environ, "PYTHONPATH": str(against / "src")}
-    out = {}
-    for name, words in (("quick", ["survey"]), ("in_full", ["survey", "--verify"])):
-        argv = [sys.executable, "-m", "requorum.cli.main", *words, *(str(path) for path in dirs)]
-        taken: dict[str, list[float]] = {"now": [], "before": []}
+    """Return the quick and full survey times relative to the checkout ``against``, using the best of several runs."""
+    current_env, baseline_env = dict(os.environ), {**os.environ, "PYTHONPATH": str(against / "src")}
+    ratios = {}
+    for name, args in (("quick", ["survey"]), ("in_full", ["survey", "--verify"])):
+        argv = [sys.executable, "-m", "requorum.cli.main", *args, *(str(path) for path in dirs)]
+        durations: dict[str, list[float]] = {"now": [], "before": []}
         for _ in range(ROUNDS):
-            for which, env in (("before", other), ("now", own)):
-                began = time.perf_counter()
+            for checkout, env in (("before", baseline_env), ("now", current_env)):
+                started = time.perf_counter()
                 subprocess.run(argv, check=True, capture_output=True, timeout=SECONDS, env=env)
-                taken[which].append(time.perf_counter() - began)
-        out[name] = min(taken["now"]) / min(taken["before"])
-    return out
+                durations[checkout].append(time.perf_counter() - started)
+        ratios[name] = min(durations["now"]) / min(durations["before"])
+    return ratios
 
 
-def _restored(folder: Path, megabytes: int, etcd_dir: Path) -> Path:
+def _restored(directory: Path, megabytes: int, etcd_dir: Path) -> Path:
     argv: list[str | Path] = [
         etcd_dir / "etcdutl",
         "snapshot",
         "restore",
         filler.snapshot(megabytes, etcd_dir),
         "--data-dir",
-        folder,
+        directory,
     ]
     subprocess.run(argv, check=True, capture_output=True, timeout=SECONDS)
-    return folder
+    return directory
 
 
 def _tail(work: Path, etcd_dir: Path, against: Path | None) -> dict[str, Any]:
-    """Many entries that no db holds, in logs of which none is whole: put together and replayed."""
+    """Time merging and replaying many unapplied WAL entries in a cluster where every member is damaged."""
     root = work / "tail"
     members = cluster.lay_out(root, 3, etcd_dir, "bench")
     for member in members:
@@ -154,9 +155,9 @@ def _tail(work: Path, etcd_dir: Path, against: Path | None) -> dict[str, Any]:
         load.stop()
         cluster.end_all_below(root)
     _break(members)
-    dirs, out = [member.data_dir for member in members], root / "out.db"
+    dirs, snapshot = [member.data_dir for member in members], root / "out.db"
     survey, survey_memory = _child("survey", "--verify", *dirs)
-    rebuild, rebuild_memory = _child("rebuild", *dirs, "-o", out, "--etcd-dir", etcd_dir, makes=out)
+    rebuild, rebuild_memory = _child("rebuild", *dirs, "-o", snapshot, "--etcd-dir", etcd_dir, output_file=snapshot)
     return {
         "tail_entries": TAIL,
         "tail_survey": {"seconds": survey, "peak_mb": survey_memory},
@@ -167,32 +168,34 @@ def _tail(work: Path, etcd_dir: Path, against: Path | None) -> dict[str, Any]:
 
 def _break(members: Sequence[Member]) -> None:
     rng = Random(1)  # noqa: S311 - reproducible damage, not a secret
-    by_log = sorted(
+    newest_first = sorted(
         members, key=lambda member: (wreck.look(member).last_term, wreck.look(member).last_index), reverse=True
     )
-    damage.root_zeroed(by_log[0].data_dir, rng)
-    for member in by_log[1:]:
+    damage.root_zeroed(newest_first[0].data_dir, rng)
+    for member in newest_first[1:]:
         damage.tail_flipped(member.data_dir, rng)
 
 
-def _best(what: Callable[[], object], *, rounds: int = ROUNDS, before: Callable[[], object] = lambda: None) -> float:
-    """The shortest of several times, in seconds."""
-    taken = []
+def _best(
+    function: Callable[[], object], *, rounds: int = ROUNDS, before: Callable[[], object] = lambda: None
+) -> float:
+    """Call ``function`` ``rounds`` times, and return the shortest duration in seconds."""
+    durations = []
     for _ in range(rounds):
         before()
-        began = time.perf_counter()
-        what()
-        taken.append(time.perf_counter() - began)
-    return min(taken)
+        started = time.perf_counter()
+        function()
+        durations.append(time.perf_counter() - started)
+    return min(durations)
 
 
-def _timed(db: Path, what: Callable[[], object]) -> dict[str, float]:
-    """A reading of a db, with the file in the page cache and without."""
-    return {"warm": _best(what), "cold": _best(what, before=lambda: _drop(db))}
+def _timed(db: Path, function: Callable[[], object]) -> dict[str, float]:
+    """Time ``function`` with the db in the page cache (warm) and evicted from it (cold)."""
+    return {"warm": _best(function), "cold": _best(function, before=lambda: _drop(db))}
 
 
 def _drop(path: Path) -> None:
-    """Drop a file from the page cache."""
+    """Evict a file from the page cache."""
     fd = os.open(path, os.O_RDONLY)
     try:
         os.fsync(fd)
@@ -201,26 +204,29 @@ def _drop(path: Path) -> None:
         os.close(fd)
 
 
-def _child(*words: str | Path, makes: Path | None = None) -> tuple[float, float]:
-    """One command of requorum as a process of its own: seconds; and, of a second run, as it takes a tenth of the time to look
-    at it, the peak memory in MB of all its processes. ``makes`` is what it writes."""
-    argv = [sys.executable, "-m", "requorum.cli.main", *(str(word) for word in words)]
-    began = time.perf_counter()
+def _child(*args: str | Path, output_file: Path | None = None) -> tuple[float, float]:
+    """Run a requorum command, and return its duration in seconds and the peak memory of its processes in MB.
+
+    Memory is measured in a second run, because sampling adds about 10% to the time. ``output_file`` is deleted between
+    runs.
+    """
+    argv = [sys.executable, "-m", "requorum.cli.main", *(str(word) for word in args)]
+    started = time.perf_counter()
     _run(argv)
-    taken = time.perf_counter() - began
-    if makes:
-        makes.unlink()
-    return taken, _run(argv, MEMORY_EACH) / 1000
+    seconds = time.perf_counter() - started
+    if output_file:
+        output_file.unlink()
+    return seconds, _run(argv, MEMORY_EACH) / 1000
 
 
-def _run(argv: Sequence[str], look_each: float | None = None) -> int:
-    """Run a command to its end; returns the most memory that was seen, in kB."""
+def _run(argv: Sequence[str], sample_seconds: float | None = None) -> int:
+    """Run a command to completion, and return its highest sampled memory use in kB."""
     peak = 0
     with tempfile.TemporaryFile() as file:
         child = subprocess.Popen(argv, stdin=subprocess.DEVNULL, stdout=subprocess.DEVNULL, stderr=file)
         while True:
             try:
-                code = child.wait(look_each)
+                code = child.wait(sample_seconds)
                 break
             except subprocess.TimeoutExpired:
                 peak = max(peak, _memory(child.pid))
@@ -231,15 +237,15 @@ def _run(argv: Sequence[str], look_each: float | None = None) -> int:
 
 
 def _memory(pid: int) -> int:
-    """What a process and those below it have in memory, in kB: what they share is counted once (proportional set size)."""
+    """Return the proportional set size of a process and its descendants in kB. Shared pages count only once."""
     try:
         rollup = Path(f"/proc/{pid}/smaps_rollup").read_text()
-        below = [
+        children = [
             int(word)
             for task in Path(f"/proc/{pid}/task").iterdir()
             for word in (task / "children").read_text().split()
         ]
     except OSError:
-        return 0  # it has ended
-    own = next(int(line.split()[1]) for line in rollup.splitlines() if line.startswith("Pss:"))
-    return own + sum(_memory(child) for child in below)
+        return 0  # the process has exited
+    pss = next(int(line.split()[1]) for line in rollup.splitlines() if line.startswith("Pss:"))
+    return pss + sum(_memory(child) for child in children)

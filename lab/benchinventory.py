@@ -1,4 +1,4 @@
-"""Measure the CPU time and memory that loading a large inventory takes, in each format."""
+"""Benchmark the CPU time and memory needed to load a large inventory in each format."""
 
 import contextlib
 import json
@@ -19,7 +19,7 @@ RACK_SIZE = 10
 
 
 def write(directory: Path, form: str, count: int) -> Path:
-    """Write an inventory of three members and workers in racks, ``count`` hosts in all. Return the path for ``-i``."""
+    """Write an inventory of ``count`` hosts, and return its path. Three are members, and the rest are workers."""
     groups: dict[str, dict[str, str]] = {}
     for number in range(count):
         group = "etcd" if number < 3 else f"rack{number // RACK_SIZE}"
@@ -62,7 +62,7 @@ def _files(form: str, groups: dict[str, dict[str, str]]) -> dict[str, str]:
 
 
 def measure(path: Path, rounds: int) -> tuple[float, float]:
-    """Return the least CPU time of ``rounds`` loads in seconds, and the peak of Python's allocations in MB."""
+    """Load an inventory repeatedly, and return the lowest CPU time in seconds and Python's peak allocation in MB."""
     times = []
     for _ in range(rounds):
         start = time.process_time()
@@ -78,9 +78,9 @@ def measure(path: Path, rounds: int) -> tuple[float, float]:
 
 @click.command("inventory")
 @click.option("--hosts", type=click.IntRange(500, 50_000), multiple=True, default=(500, 5000), show_default=True)
-@click.option("--rounds", type=click.IntRange(1), default=3, show_default=True, help="Loads of each inventory.")
+@click.option("--rounds", type=click.IntRange(1), default=3, show_default=True, help="Number of loads per inventory.")
 def command(hosts: tuple[int, ...], rounds: int) -> None:
-    """CPU time and memory to load a large inventory, in each format."""
+    """Measure the CPU time and memory needed to load a large inventory in each format."""
     for form in FORMS:
         for count in hosts:
             with tempfile.TemporaryDirectory() as scratch, contextlib.chdir(scratch):

@@ -1,4 +1,4 @@
-"""How much memory a full reading of a large db takes: of each of requorum's own processes, on a host and where it is typed."""
+"""Benchmark the peak memory of each requorum process while the CLI or the host agent reads a large db in full."""
 
 import json
 import shutil
@@ -14,31 +14,31 @@ from lab import largedb
 from requorum.hosts.rpc import bundle, codec
 
 KEYS = 2_000_000
-"""Of some 4 kB each: 8 GB, which is the most that etcd's own documentation recommends."""
+"""The default number of keys. At about 4 kB each they fill 8 GB, the largest db that etcd's documentation recommends."""
 EACH = 0.1
-"""Seconds between two looks."""
+"""The interval between memory samples, in seconds."""
 
 
 def measure(keys: int = KEYS) -> dict[str, Any]:
-    """The highest resident size of each process in MB, the largest first; needs as much room as the db."""
+    """Return the peak resident set size of each process in MB, largest first. Needs free disk space for the db."""
     work = Path(tempfile.mkdtemp(prefix="requorum-bench-"))
     try:
         db = work / "large.db"
         largedb.write(db, keys)
-        here = [sys.executable, "-m", "requorum.cli.main", "survey", "--verify", str(db)]
-        there = [sys.executable, "-I", "-S", "-u", "-c", bundle.BOOT]
+        cli_argv = [sys.executable, "-m", "requorum.cli.main", "survey", "--verify", str(db)]
+        agent_argv = [sys.executable, "-I", "-S", "-u", "-c", bundle.BOOT]
         return {
             "db_mb": db.stat().st_size // 1_000_000,
             "keys": keys,
-            "here_peak_mb": _peaks(here, b""),
-            "host_peak_mb": _peaks(there, _request(db)),
+            "here_peak_mb": _peaks(cli_argv, b""),
+            "host_peak_mb": _peaks(agent_argv, _request(db)),
         }
     finally:
         shutil.rmtree(work, ignore_errors=True)
 
 
 def _request(db: Path) -> bytes:
-    """What a host's agent is sent: itself, and one call."""
+    """Return the input for a host agent: its code bundle, followed by one request to read ``db``."""
     call = {
         "id": 1,
         "call": "requorum.survey.readers.data_dir:read_snapshot",
@@ -49,37 +49,37 @@ def _request(db: Path) -> bytes:
     return b"%d\n%s%s\n" % (len(raw), raw, json.dumps(call).encode())
 
 
-def _peaks(argv: Sequence[str], given: bytes) -> list[int]:
-    """Run a program to its end."""
+def _peaks(argv: Sequence[str], input_bytes: bytes) -> list[int]:
+    """Run a command to completion, and return the peak memory of each of its processes in MB, largest first."""
     peaks: dict[int, int] = {}
     with tempfile.TemporaryFile() as source:
-        source.write(given)
+        source.write(input_bytes)
         source.seek(0)
         child = subprocess.Popen(argv, stdin=source, stdout=subprocess.PIPE, text=True)
         while child.poll() is None:
             for pid in family_of(child.pid):
                 peaks[pid] = max(peaks.get(pid, 0), peak_of(pid))
             time.sleep(EACH)
-    out, _ = child.communicate()
-    if child.returncode or '"error"' in out:
-        raise RuntimeError(f"{argv[0]} ended with {child.returncode}: {out[-500:]}")
+    output, _ = child.communicate()
+    if child.returncode or '"error"' in output:
+        raise RuntimeError(f"{argv[0]} failed with exit code {child.returncode}: {output[-500:]}")
     return sorted((peak // 1000 for peak in peaks.values()), reverse=True)
 
 
 def family_of(pid: int) -> Iterator[int]:
-    """A process, and those below it."""
+    """Yield the pids of a process and all its descendants."""
     yield pid
     try:
         tasks = [*Path(f"/proc/{pid}/task").iterdir()]
         children = [int(word) for task in tasks for word in (task / "children").read_text().split()]
     except OSError:
-        return  # it has ended
+        return  # the process has exited
     for child in children:
         yield from family_of(child)
 
 
 def peak_of(pid: int) -> int:
-    """The highest resident size that a process has had, in kB."""
+    """Return the peak resident set size of a process in kB, or 0 if it has exited."""
     try:
         lines = Path(f"/proc/{pid}/status").read_text().splitlines()
     except OSError:

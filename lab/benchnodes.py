@@ -1,7 +1,7 @@
-"""Time and memory of a real shutdown and startup against an API server that holds many nodes.
+"""Benchmark the time and memory of a shutdown and a startup, using a real API server with many nodes.
 
-etcd and the API server are plain processes, so the benchmark does the work of systemd and the kubelets: it stops the API
-server after the cordon, starts it when etcd is back, and renews the leases.
+etcd and the API server are plain processes, so the benchmark does the work of systemd and the kubelets. It stops the
+API server after the nodes are cordoned, starts it when etcd is back, and renews the node leases.
 """
 
 import json
@@ -32,8 +32,8 @@ REQUORUM = (sys.executable, "-m", "requorum")
 def measure(count: int, etcd_dir: Path) -> dict[str, Any]:
     """Shut down and start a cluster of ``count`` nodes. Raises LabError unless all are cordoned, then uncordoned."""
     with (
-        tempfile.TemporaryDirectory(prefix="requorum-bench-") as folder,
-        apiserver.running(Path(folder), etcd_dir) as server,
+        tempfile.TemporaryDirectory(prefix="requorum-bench-") as directory,
+        apiserver.running(Path(directory), etcd_dir) as server,
     ):
         names = [nodeobjects.name_of(number) for number in range(count)]
         parallel_map(lambda number: _register(server, number), range(count), limit=CLIENTS)
@@ -49,7 +49,7 @@ def measure(count: int, etcd_dir: Path) -> dict[str, Any]:
 
         if startup.result_of("uncordon")["done"] != names or server.node_names(cordoned=True):
             raise LabError("not every node was cordoned and uncordoned")
-        files = [path for path in Path(folder, "state").rglob("*.json*") if path.is_file()]
+        files = [path for path in Path(directory, "state").rglob("*.json*") if path.is_file()]
         return {
             "nodes": count,
             "node_bytes": node_bytes,
@@ -60,7 +60,7 @@ def measure(count: int, etcd_dir: Path) -> dict[str, Any]:
 
 
 class _Command:
-    """One run of requorum, observed from outside."""
+    """A requorum subprocess whose time and memory are measured."""
 
     def __init__(self, server: ApiServer, name: str, confirm: str) -> None:
         self._server = server
@@ -70,11 +70,11 @@ class _Command:
         self.patching: list[float] = []
         """The times at which a ``kubectl patch`` was seen running."""
 
-    def measure(self, meanwhile: Callable[[], None]) -> dict[str, float]:
-        """Run the command, and ``meanwhile`` in another thread; return the figures."""
+    def measure(self, background: Callable[[], None]) -> dict[str, float]:
+        """Run the command while ``background`` runs in another thread, and return the measurements."""
         argv = [*_argv(self._server, self._name), "--yes", "--confirm", self._confirm]
         log = self._server.folder / f"{self._name}.log"
-        began = time.monotonic()
+        started = time.monotonic()
         with (
             ThreadPoolExecutor(1) as pool,
             log.open("w") as output,
@@ -82,15 +82,15 @@ class _Command:
                 argv, env=_env(self._server), stdin=subprocess.DEVNULL, stdout=output, stderr=output
             ) as child,
         ):
-            helper = pool.submit(meanwhile)
+            task = pool.submit(background)
             try:
                 peaks = self._watch(child)
             finally:
                 self.ended.set()
-            total = time.monotonic() - began
-        helper.result()
+            total = time.monotonic() - started
+        task.result()
         if child.returncode:
-            raise LabError(f"requorum {self._name} ended with {child.returncode}: {log.read_text()[-1500:]}")
+            raise LabError(f"`requorum {self._name}` exited with code {child.returncode}: {log.read_text()[-1500:]}")
         step = "cordon" if self._name == "shutdown" else "uncordon"
         return {
             "total_seconds": round(total, 1),
@@ -101,18 +101,18 @@ class _Command:
         }
 
     def _watch(self, child: "subprocess.Popen[bytes]") -> dict[str, int]:
-        own = kubectl = 0
+        requorum_peak = kubectl_peak = 0
         while child.poll() is None:
-            own = max(own, benchmemory.peak_of(child.pid))
+            requorum_peak = max(requorum_peak, benchmemory.peak_of(child.pid))
             for pid in benchmemory.family_of(child.pid):
                 with suppress(OSError):
-                    words = Path(f"/proc/{pid}/cmdline").read_text().split("\0")
-                    if words[0] == "kubectl":
-                        kubectl = max(kubectl, benchmemory.peak_of(pid))
-                        if "patch" in words:
+                    argv = Path(f"/proc/{pid}/cmdline").read_text().split("\0")
+                    if argv[0] == "kubectl":
+                        kubectl_peak = max(kubectl_peak, benchmemory.peak_of(pid))
+                        if "patch" in argv:
                             self.patching.append(time.monotonic())
             time.sleep(POLL_SECONDS)
-        return {"requorum_peak_mb": own // 1000, "kubectl_peak_mb": kubectl // 1000}
+        return {"requorum_peak_mb": requorum_peak // 1000, "kubectl_peak_mb": kubectl_peak // 1000}
 
     def _journals(self) -> list[Path]:
         suffix = SHUTDOWN if self._name == "shutdown" else STARTUP
@@ -127,7 +127,7 @@ class _Command:
         return None
 
     def wait_for(self, step: str) -> bool:
-        """Wait until a step is done; return False if the command ends without it."""
+        """Wait until a step is done. Return False if the command exits without completing it."""
         while self.result_of(step) is None and not self.ended.wait(POLL_SECONDS):
             pass
         return self.result_of(step) is not None

@@ -1,4 +1,4 @@
-"""What a shutdown and a startup take, against the same commands typed in a row, on the same hosts."""
+"""Benchmark a shutdown and a startup against the equivalent manual commands on the same hosts."""
 
 import json
 import os
@@ -19,22 +19,25 @@ DB = "/var/lib/etcd/member/snap/db"
 
 
 def by_hand(lab: Lab) -> dict[str, Seconds]:
-    """Host after host, over connections that are kept. No plain tool reads a log, so that is not done."""
+    """Time a manual shutdown and startup, one host at a time, over persistent ssh connections.
+
+    The WALs are not checked, because no standard tool reads them.
+    """
     names = [host.name for host in lab.hosts]
     statuses = [row["Status"] for row in lab.etcdctl("endpoint", "status")]
     leader = next(
-        name for name, one in zip(names, statuses, strict=True) if one["leader"] == one["header"]["member_id"]
+        name for name, status in zip(names, statuses, strict=True) if status["leader"] == status["header"]["member_id"]
     )
-    others = [name for name in names if name != leader]
+    followers = [name for name in names if name != leader]
 
     def each(command: str) -> list[str]:
-        return [f"on {name} '{command}'" for name in (*others, leader)]
+        return [f"on {name} '{command}'" for name in (*followers, leader)]
 
-    off = {
+    shutdown = {
         "checks": each(f"{CTL} endpoint health && etcdctl endpoint hashkv && etcdctl alarm list && df /var/lib/etcd"),
         "back up": [
             f"on {leader} '{CTL} snapshot save {SNAPSHOT} && etcdutl snapshot status {SNAPSHOT}'",
-            *(f"on {leader} cat {SNAPSHOT} | on {name} 'cat >{SNAPSHOT}'" for name in others),
+            *(f"on {leader} cat {SNAPSHOT} | on {name} 'cat >{SNAPSHOT}'" for name in followers),
             *each(f"sync {SNAPSHOT}; sha256sum {SNAPSHOT}"),
         ],
         "stop controllers": each("systemctl stop kube-controller-manager kube-scheduler"),
@@ -44,48 +47,52 @@ def by_hand(lab: Lab) -> dict[str, Seconds]:
         "stop etcd": [*each("systemctl stop etcd")[:-1], "sleep 0.5", f"on {leader} systemctl stop etcd"],
         "certify": each(f"etcdutl snapshot status {DB}"),
     }
-    on = {
+    startup = {
         "checks": each(f"date; etcdutl snapshot status {DB}"),
-        "switch on": ["; sleep 0.7; ".join(each("systemctl start --no-block etcd"))],  # at once they stall for 30 s
+        # Members that start simultaneously stall for 30 s.
+        "switch on": ["; sleep 0.7; ".join(each("systemctl start --no-block etcd"))],
         "prove return": each(f"systemctl start etcd; {CTL} endpoint health && etcdctl endpoint hashkv"),
         "start services": each("systemctl start kube-apiserver kube-controller-manager kube-scheduler kubelet"),
     }
-    measured = {"shutdown": _typed(lab, off), "startup": _typed(lab, on)}
-    for name in names:  # requorum would find this snapshot beside the data dir, and read it as well as the db
+    measured = {"shutdown": _typed(lab, shutdown), "startup": _typed(lab, startup)}
+    for name in names:  # otherwise requorum would find this snapshot next to the data dir and read it too
         lab.ssh(name, f"rm {SNAPSHOT}")
     return measured
 
 
 def _typed(lab: Lab, phases: Mapping[str, Sequence[str]]) -> Seconds:
     seconds = {}
-    with tempfile.TemporaryDirectory() as folder:
-        ssh = f'on() {{ ssh -F {lab.ssh_config} -o ControlMaster=auto -o ControlPersist=30 -S {folder}/%h "$@"; }}'
+    with tempfile.TemporaryDirectory() as directory:
+        ssh = f'on() {{ ssh -F {lab.ssh_config} -o ControlMaster=auto -o ControlPersist=30 -S {directory}/%h "$@"; }}'
         for name, lines in phases.items():
-            began = time.monotonic()
-            done = lab.operator(["sh", "-ec", "\n".join([ssh, *lines])], capture_output=True, text=True, input="")
-            if done.returncode:
-                raise LabError(f"by hand, {name}: {done.stderr[-500:]}")
-            seconds[name] = time.monotonic() - began
+            started = time.monotonic()
+            result = lab.operator(["sh", "-ec", "\n".join([ssh, *lines])], capture_output=True, text=True, input="")
+            if result.returncode:
+                raise LabError(f"manual phase '{name}' failed: {result.stderr[-500:]}")
+            seconds[name] = time.monotonic() - started
     return {**seconds, "total": sum(seconds.values())}
 
 
 def by_requorum(lab: Lab) -> dict[str, Seconds]:
-    """By its journal; ``checks`` is all that is in no phase, the start of the program too."""
+    """Time requorum's shutdown and startup, taking the phase durations from the journal.
+
+    ``checks`` is all the time outside the journaled steps, including process startup.
+    """
     with tempfile.TemporaryDirectory() as state:
 
-        def requorum(*words: str) -> str:
-            argv = [sys.executable, "-m", "requorum", *words, "-i", str(lab.inventory / "hosts.yaml"), "-o", "name"]
+        def requorum(*args: str) -> str:
+            argv = [sys.executable, "-m", "requorum", *args, "-i", str(lab.inventory / "hosts.yaml"), "-o", "name"]
             env = {**os.environ, "REQUORUM_STATE_DIR": state, "PATH": path_of_operator()}
-            done = lab.operator(argv, env=env, capture_output=True, text=True)
-            if done.returncode:
-                raise LabError(f"requorum {words[0]} ended with {done.returncode}: {done.stderr[-500:]}")
-            return str(done.stdout).strip()
+            result = lab.operator(argv, env=env, capture_output=True, text=True)
+            if result.returncode:
+                raise LabError(f"`requorum {args[0]}` exited with code {result.returncode}: {result.stderr[-500:]}")
+            return str(result.stdout).strip()
 
         cluster, measured = requorum("shutdown", "--dry-run"), {}
         for command in ("shutdown", "startup"):
-            began = time.monotonic()
+            started = time.monotonic()
             run = requorum(command, "--yes", "--confirm", cluster)
-            total, phases = time.monotonic() - began, phases_of(Path(state, "runs", run, "journal.jsonl"))
+            total, phases = time.monotonic() - started, phases_of(Path(state, "runs", run, "journal.jsonl"))
             measured[command] = {"checks": total - sum(phases.values()), **phases, "total": total}
         return measured
 

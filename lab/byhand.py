@@ -1,8 +1,10 @@
-"""The written procedure as a plain script: its commands only, no sleeps, no compression; and its floor.
+"""Generate a shell script of the manual recovery procedure, without its pauses and compression, for benchmarks.
 
-Serial, it does host after host, as the procedure is written; parallel, the same work on all hosts at once, without any
-check, the source known: about the least that it can take. The starts are 0.7 s apart or more in both: closer
-together, the initial corruption check would hold the members for 15 s (measured), which is not what is to be compared.
+The serial script handles one host at a time, as the procedure does. The parallel script approximates a lower bound: it
+works on all hosts at once, checks nothing, and knows in advance which db to restore.
+
+Both start the members at least 0.7 s apart. With less, etcd's initial corruption check was measured to stall them for
+15 s, which would distort the comparison.
 """
 
 import shlex
@@ -21,7 +23,7 @@ PHASES = ("stop", "survey", "set aside", "ship", "restore", "start", "services")
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Ways:
-    """How a thing is done on hosts of one kind. ``tools`` comes before the name of a program of etcd."""
+    """The shell commands for one type of deployment. ``bin_prefix`` is prepended to the names of etcd binaries."""
 
     stop: str
     tools: str
@@ -40,20 +42,23 @@ UNITS = Ways(
 
 
 def pods(lab: Lab) -> Ways:
-    """Static pods: kubelet is stopped, then the containers are, and kubelet brings all pods back; etcd's programs are in
-    its image only, which is mounted."""
-    image, view = podimages.names(lab.options)["etcd"], "/mnt/etcd-image"
+    """Return the shell commands for a static pod deployment.
+
+    They stop kubelet and then the containers. Starting kubelet brings all pods back. The etcd binaries exist only in
+    the container image, so the image is mounted.
+    """
+    image, mount_point = podimages.names(lab.options)["etcd"], "/mnt/etcd-image"
     client = f"{kubeadm.PKI}/healthcheck-client"
     names = "etcd kube-apiserver kube-controller-manager kube-scheduler"
-    ids = 'ctr -n k8s.io containers list -q "labels.\\"io.kubernetes.container.name\\"==$one"'
-    gone = f"for one in {names}; do while pgrep -x -- $(echo $one | cut -c1-15) >/dev/null; do :; done; done"
+    ids = 'ctr -n k8s.io containers list -q "labels.\\"io.kubernetes.container.name\\"==$name"'
+    wait_for_exit = f"for name in {names}; do while pgrep -x -- $(echo $name | cut -c1-15) >/dev/null; do :; done; done"
     return Ways(
         stop=(
-            f"systemctl stop kubelet; for one in {names}; do for id in $({ids}); do "
-            f"ctr -n k8s.io tasks kill -s SIGTERM $id 2>/dev/null; done; done; {gone}; mkdir -p {view}; "
-            f"mountpoint -q {view} || ctr -n k8s.io images mount --snapshotter=native {image} {view} >/dev/null"
+            f"systemctl stop kubelet; for name in {names}; do for id in $({ids}); do "
+            f"ctr -n k8s.io tasks kill -s SIGTERM $id 2>/dev/null; done; done; {wait_for_exit}; mkdir -p {mount_point}; "
+            f"mountpoint -q {mount_point} || ctr -n k8s.io images mount --snapshotter=native {image} {mount_point} >/dev/null"
         ),
-        tools=f"{view}/usr/local/bin/",
+        tools=f"{mount_point}/usr/local/bin/",
         tls=f"--cacert={kubeadm.PKI}/ca.crt --cert={client}.crt --key={client}.key",
         start="systemctl start kubelet",
         services="true",
@@ -61,18 +66,18 @@ def pods(lab: Lab) -> Ways:
 
 
 def apart(megabytes: int) -> float:
-    """Seconds between two starts: long enough that a member has hashed a db of that size before the next one asks it."""
+    """Return the seconds between member starts, so that each member hashes its db before the next requests the hash."""
     return max(0.7, megabytes / 400)
 
 
 def script(lab: Lab, megabytes: int, *, parallel: bool, scratch: str) -> str:
-    """A shell script for the operator's side; it prints ``phase NAME SECONDS-SINCE-1970`` as each begins."""
+    """Return the recovery script to run in the lab's network. Each phase starts by printing ``phase NAME UNIX_TIME``."""
     names = [host.name for host in lab.hosts]
     config = shlex.quote(str(lab.ssh_config))
     ssh, scp = f"ssh -F {config} -o BatchMode=yes", f"scp -q -F {config} -o BatchMode=yes"
-    ways = pods(lab) if lab.options.kubeadm else UNITS
-    member = {host.name: host.name if lab.options.kubeadm else host.etcd_name for host in lab.hosts}
-    members = ",".join(f"{member[host.name]}=https://{host.address}:{MAIN.peer_port}" for host in lab.hosts)
+    deployment = pods(lab) if lab.options.kubeadm else UNITS
+    member_names = {host.name: host.name if lab.options.kubeadm else host.etcd_name for host in lab.hosts}
+    members = ",".join(f"{member_names[host.name]}=https://{host.address}:{MAIN.peer_port}" for host in lab.hosts)
     endpoints = ",".join(f"https://{host.address}:{MAIN.client_port}" for host in lab.hosts)
     first, *others = names
     lines = ["set -eu", 'phase() { echo "phase $1 $(date +%s.%N)"; }']
@@ -85,9 +90,9 @@ def script(lab: Lab, megabytes: int, *, parallel: bool, scratch: str) -> str:
             lines.append(f"( {wait}{line} ) &" if parallel else wait + line)
         lines.append("wait")
 
-    everywhere("stop", [ways.stop] * len(names))
+    everywhere("stop", [deployment.stop] * len(names))
     if not parallel:
-        everywhere("survey", [f"{ways.tools}etcdutl snapshot status {DATA}/member/snap/db -w table"] * len(names))
+        everywhere("survey", [f"{deployment.tools}etcdutl snapshot status {DATA}/member/snap/db -w table"] * len(names))
     everywhere("set aside", [f"mkdir -p {ASIDE} && mv {DATA}/* {ASIDE}/"] * len(names))
     source = f"{ASIDE}/member/snap/db"
     lines.append("phase ship")
@@ -95,8 +100,8 @@ def script(lab: Lab, megabytes: int, *, parallel: bool, scratch: str) -> str:
         tees = " ".join(f">({ssh} {name} 'cat > {ASIDE}/chosen.db')" for name in others)
         lines += [f"{ssh} {first} 'cat {source}' | tee {tees} > /dev/null", "wait"]
         size = f"$({ssh} {first} stat -c %s {source})"
-        there = f"stat -c %s {ASIDE}/chosen.db"
-        lines += [f"until test {size} = $({ssh} {name} {there}); do :; done" for name in others]
+        stat_copy = f"stat -c %s {ASIDE}/chosen.db"
+        lines += [f"until test {size} = $({ssh} {name} {stat_copy}); do :; done" for name in others]
     else:
         copy = shlex.quote(f"{scratch}/chosen.db")
         lines.append(f"{scp} {first}:{source} {copy}")
@@ -104,15 +109,15 @@ def script(lab: Lab, megabytes: int, *, parallel: bool, scratch: str) -> str:
     everywhere(
         "restore",
         [
-            f"{ways.tools}etcdutl snapshot restore {source if host.name == first else f'{ASIDE}/chosen.db'} --data-dir {DATA} "
-            f"--name {member[host.name]} --initial-cluster {members} "
+            f"{deployment.tools}etcdutl snapshot restore {source if host.name == first else f'{ASIDE}/chosen.db'} "
+            f"--data-dir {DATA} --name {member_names[host.name]} --initial-cluster {members} "
             f"--initial-advertise-peer-urls https://{host.address}:{MAIN.peer_port} --skip-hash-check=true"
             for host in lab.hosts
         ],
     )
-    everywhere("start", [ways.start] * len(names), apart(megabytes))
-    health = f"{ways.tools}etcdctl --endpoints={endpoints} {ways.tls} endpoint health"
+    everywhere("start", [deployment.start] * len(names), apart(megabytes))
+    health = f"{deployment.tools}etcdctl --endpoints={endpoints} {deployment.tls} endpoint health"
     lines.append(f"until {ssh} {first} {shlex.quote(health)}; do :; done")
-    everywhere("services", [ways.services] * len(names))
+    everywhere("services", [deployment.services] * len(names))
     lines.append("phase end")
     return "\n".join(lines) + "\n"

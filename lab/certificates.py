@@ -1,4 +1,4 @@
-"""A certificate authority for etcd and the certificates that Kubespray gives each host: member, admin and node."""
+"""Generate an etcd CA and the member, admin and node certificates that Kubespray issues to each host."""
 
 from collections.abc import Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
@@ -12,9 +12,10 @@ KEY = ("-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256", "-nodes")
 
 
 def make(folder: Path, hosts: Mapping[str, Sequence[str]]) -> None:
-    """Write ca.pem, ca-key.pem and KIND-HOST.pem, KIND-HOST-key.pem; ``hosts`` maps a host to its names and addresses.
+    """Write ca.pem, ca-key.pem, KIND-HOST.pem and KIND-HOST-key.pem to ``directory``.
 
-    Every certificate serves both ends, and names all hosts, as Kubespray's do.
+    ``hosts`` maps each host to its names and addresses. As in Kubespray, every certificate lists all hosts and is valid
+    for both client and server authentication.
     """
     folder.mkdir(parents=True)
     run(
@@ -24,24 +25,24 @@ def make(folder: Path, hosts: Mapping[str, Sequence[str]]) -> None:
             *("-keyout", folder / "ca-key.pem", "-out", folder / "ca.pem"),
         ]
     )
-    together = sorted({name for names in hosts.values() for name in names} | {"localhost", "127.0.0.1"})
-    alternatives = ",".join(f"{'IP' if name[0].isdigit() else 'DNS'}:{name}" for name in together)
+    all_names = sorted({name for names in hosts.values() for name in names} | {"localhost", "127.0.0.1"})
+    alt_names = ",".join(f"{'IP' if name[0].isdigit() else 'DNS'}:{name}" for name in all_names)
     with ThreadPoolExecutor(4) as pool:
-        jobs = [pool.submit(_sign, folder, kind, host, alternatives) for host in hosts for kind in KINDS]
+        jobs = [pool.submit(_sign, folder, kind, host, alt_names) for host in hosts for kind in KINDS]
         for job in jobs:
             job.result()
     for path in folder.glob("*-key.pem"):
         path.chmod(0o600)
 
 
-def _sign(folder: Path, kind: str, host: str, alternatives: str) -> None:
+def _sign(directory: Path, kind: str, host: str, alt_names: str) -> None:
     run(
         [
             *("openssl", "req", "-x509", *KEY, "-days", DAYS, "-subj", f"/CN=etcd-{kind}-{host}"),
-            *("-CA", folder / "ca.pem", "-CAkey", folder / "ca-key.pem"),
-            *("-addext", "basicConstraints=critical,CA:FALSE", "-addext", f"subjectAltName={alternatives}"),
+            *("-CA", directory / "ca.pem", "-CAkey", directory / "ca-key.pem"),
+            *("-addext", "basicConstraints=critical,CA:FALSE", "-addext", f"subjectAltName={alt_names}"),
             *("-addext", "extendedKeyUsage=clientAuth,serverAuth"),
             *("-addext", "keyUsage=critical,digitalSignature,keyEncipherment"),
-            *("-keyout", folder / f"{kind}-{host}-key.pem", "-out", folder / f"{kind}-{host}.pem"),
+            *("-keyout", directory / f"{kind}-{host}-key.pem", "-out", directory / f"{kind}-{host}.pem"),
         ]
     )

@@ -9,7 +9,7 @@ from lab.rootfs import BUILD_SECONDS, kept, workplace
 
 
 def install(prefix: Path, packages: Iterable[str], *options: str) -> None:
-    """Copy packages into a new directory; raises LabError. ``options`` are micromamba's."""
+    """Install packages into a new directory, passing ``options`` to micromamba. Raises LabError on failure."""
     if not shutil.which("micromamba"):
         raise LabError(
             f"micromamba is not on the PATH; it is needed to download {', '.join(packages)} from conda-forge",
@@ -20,16 +20,16 @@ def install(prefix: Path, packages: Iterable[str], *options: str) -> None:
 
 
 def python(version: str) -> Path:
-    """Return the interpreter of a minor version such as 3.13, and download it first if needed."""
+    """Return the Python interpreter for a minor version such as 3.13, downloading it if needed."""
     return environment(f"python{version.replace('.', '')}", f"python={version}") / f"bin/python{version}"
 
 
 def environment(name: str, package: str) -> Path:
-    """Return the cached prefix of one package, and download it first if needed."""
+    """Return the directory of a cached conda environment that contains ``package``, downloading it if needed."""
 
-    def download(folder: Path) -> None:
-        with workplace(folder) as work:
-            install(work / "prefix", [package], "--relocate-prefix", str(folder))
-            (work / "prefix").rename(folder)
+    def download(directory: Path) -> None:
+        with workplace(directory) as work:
+            install(work / "prefix", [package], "--relocate-prefix", str(directory))
+            (work / "prefix").rename(directory)
 
     return kept(name, (package,), download)

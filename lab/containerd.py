@@ -1,4 +1,4 @@
-"""containerd 2, which the hosts' Debian does not have: built once from its Go module, and kept in the user's cache."""
+"""Build and cache containerd 2, which the lab hosts' Debian release does not package."""
 
 import sys
 from pathlib import Path
@@ -12,11 +12,11 @@ PROGRAMS = ("containerd", "containerd-shim-runc-v2", "ctr")
 
 
 def built() -> Path:
-    """The folder of its programs; builds them if they are not there yet. Safe when two processes ask at once."""
+    """Return the directory of the containerd binaries, building them if needed. Safe to call concurrently."""
     return kept("containerd", (VERSION, *PROGRAMS), _build)
 
 
-def _build(folder: Path) -> None:
-    print(f"building containerd {VERSION} in {folder}, once", file=sys.stderr)
-    with workplace(folder) as work:
-        golang.build(work, [f"{MODULE}/cmd/{name}" for name in PROGRAMS], VERSION).rename(folder)
+def _build(directory: Path) -> None:
+    print(f"building containerd {VERSION} and caching it in {directory}", file=sys.stderr)
+    with workplace(directory) as work:
+        golang.build(work, [f"{MODULE}/cmd/{name}" for name in PROGRAMS], VERSION).rename(directory)

@@ -1,5 +1,7 @@
-"""The files of a host whose etcd runs in a container that its unit starts, as Kubespray's ``etcd_deployment_type: docker``
-left them (roles/etcd/templates/etcd.j2, etcd-docker.service.j2), as text."""
+"""Generate the files for a host on which a systemd unit runs etcd in a container.
+
+They follow Kubespray's ``etcd_deployment_type: docker`` (roles/etcd/templates/etcd.j2 and etcd-docker.service.j2).
+"""
 
 import json
 import shutil
@@ -12,12 +14,12 @@ SCRIPT = "/usr/local/bin/etcd"
 
 
 def image_of(version: str) -> str:
-    """The name of etcd's image."""
+    """Return the name of the container image for an etcd version."""
     return f"quay.io/coreos/etcd:v{version}"
 
 
 def script(engine: str, place: Place, image: str) -> str:
-    """What stands in etcd's place on the host, and starts its container."""
+    """Return the wrapper script that replaces the etcd binary on the host and starts the container."""
     return (
         f"#!/bin/bash\n/usr/bin/{engine} run \\\n  --restart=on-failure:5 \\\n  --env-file=/etc/{MAIN.unit}.env \\\n"
         f"  --net=host \\\n  -v {CERTIFICATES}:{CERTIFICATES}:ro \\\n  -v {MAIN.data_dir}:{MAIN.data_dir}:rw \\\n"
@@ -26,7 +28,7 @@ def script(engine: str, place: Place, image: str) -> str:
 
 
 def unit(engine: str, place: Place) -> str:
-    """The unit of a member."""
+    """Return the systemd unit that runs a member's container."""
     program = f"/usr/bin/{engine}"
     return (
         "[Unit]\nDescription=etcd docker wrapper\nAfter=docker.service lab-images.service\n\n"
@@ -37,7 +39,10 @@ def unit(engine: str, place: Place) -> str:
 
 
 def settings(engine: str) -> dict[str, str]:
-    """The engine's own settings by their files: storage that works on an overlay, control groups without systemd."""
+    """Return the container engine's config files, keyed by path.
+
+    They select a storage driver that works on overlayfs, and a cgroup driver that does not need systemd.
+    """
     if engine == "podman":
         storage = '[storage]\ndriver = "vfs"\nrunroot = "/run/containers/storage"\ngraphroot = "/var/lib/containers/storage"\n'
         return {
@@ -49,18 +54,20 @@ def settings(engine: str) -> dict[str, str]:
 
 
 def images_unit(engine: str) -> str:
-    """The unit that gives the engine its image, once."""
-    done = f"{ARCHIVE}.loaded"
+    """Return the systemd unit that loads the etcd image into the container engine on first boot."""
+    marker = f"{ARCHIVE}.loaded"
     return (
-        "[Unit]\nDescription=the images of the lab\n"
+        "[Unit]\nDescription=Load the lab's container images\n"
         f"After=lab-kubelet-host.service {engine}.service\nBefore={MAIN.unit}.service\n\n"
         "[Service]\nType=oneshot\nRemainAfterExit=yes\n"
-        f"ExecStart=/bin/sh -c 'test -e {done} || {{ {engine} load -i {ARCHIVE} && touch {done}; }}'\n\n"
+        f"ExecStart=/bin/sh -c 'test -e {marker} || {{ {engine} load -i {ARCHIVE} && touch {marker}; }}'\n\n"
         "[Install]\nWantedBy=multi-user.target\n"
     )
 
 
 def forget(root: Path) -> None:
-    """Remove docker's containers from the disk of a host that is off: dockerd starts those again at boot that ran, whether their
-    unit is enabled or not (measured, 20.10)."""
+    """Delete the Docker containers from the disk of a powered-off host.
+
+    At boot, dockerd restarts the containers that were running even if their unit is disabled (observed with 20.10).
+    """
     shutil.rmtree(root / "var/lib/docker/containers", ignore_errors=True)

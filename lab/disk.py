@@ -1,4 +1,4 @@
-"""Writes what lies on the hosts' disks before they are first switched on: all in Kubespray's places."""
+"""Populate the lab hosts' disks before their first boot, using Kubespray's paths."""
 
 import os
 import shutil
@@ -24,40 +24,43 @@ ENDS = (".pem", "-key.pem")
 
 
 def clusters(options: Options) -> tuple[Cluster, ...]:
-    """The etcd clusters of a lab."""
+    """Return the etcd clusters that a lab with these options runs."""
     return (MAIN, EVENTS) if options.events else (MAIN,)
 
 
 def write_shared(layer: Path, options: Options) -> None:
-    """Write the layer that all hosts have in common: the programs of etcd, and those of Kubernetes."""
-    folder = layer / "usr/local/bin"
-    folder.mkdir(parents=True)
-    programs = [Path(options.etcd_dir) / name for name in ("etcd", "etcdctl", "etcdutl")]
+    """Write the etcd and Kubernetes binaries to the overlay layer that all hosts share."""
+    directory = layer / "usr/local/bin"
+    directory.mkdir(parents=True)
+    binaries = [Path(options.etcd_dir) / name for name in ("etcd", "etcdctl", "etcdutl")]
     if options.engine:
-        named = {f"/usr/local/bin/{path.name}": path for path in programs}
+        image_files = {f"/usr/local/bin/{path.name}": path for path in binaries}
         images.write(
-            layer / containers.ARCHIVE.lstrip("/"), containers.image_of(podimages.etcd_version(options)), named, []
+            layer / containers.ARCHIVE.lstrip("/"),
+            containers.image_of(podimages.etcd_version(options)),
+            image_files,
+            [],
         )
-        programs = [path for path in programs if path.name == "etcdctl"]
-    for program in () if options.kubeadm or options.kubespray else programs:
-        _copy(program, folder)
+        binaries = [path for path in binaries if path.name == "etcdctl"]
+    for binary in () if options.kubeadm or options.kubespray else binaries:
+        _copy(binary, directory)
     if options.has_kubelet:
         for name in ("kubeadm", "kubelet", "kubectl"):
-            _copy(kubernetes.binaries(options.kubernetes) / name, folder if options.kubespray else layer / "usr/bin")
+            _copy(kubernetes.binaries(options.kubernetes) / name, directory if options.kubespray else layer / "usr/bin")
         for name in containerd.PROGRAMS if options.containerd_2 else ():
             _copy(containerd.built() / name, layer / "usr/bin")
     if options.crictl:
-        _copy(crictl.built(), folder)
+        _copy(crictl.built(), directory)
 
 
-def _copy(program: Path, folder: Path) -> None:
-    folder.mkdir(parents=True, exist_ok=True)
-    shutil.copy(program, folder / program.name)
-    (folder / program.name).chmod(0o755)
+def _copy(binary: Path, directory: Path) -> None:
+    directory.mkdir(parents=True, exist_ok=True)
+    shutil.copy(binary, directory / binary.name)
+    (directory / binary.name).chmod(0o755)
 
 
 def write_host(root: Path, place: Place, places: Sequence[Place], gateway: str) -> None:
-    """Write what any host has: its name, its address, who the others are."""
+    """Write the files that every host needs: its hostname, machine ID, /etc/hosts and network unit."""
     (root / "etc/hostname").write_text(place.name + "\n")
     (root / "etc/machine-id").write_text(os.urandom(16).hex() + "\n")
     lines = ["127.0.0.1 localhost", *(f"{node.address} {node.name} {node.etcd_name}".strip() for node in places)]
@@ -77,7 +80,7 @@ def _remove_python_stdlib(root: Path) -> None:
 
 
 def write_node(root: Path, place: Place, places: Sequence[Place], options: Options, pki: Path) -> None:
-    """Write a host of etcd: certificates, environment files, units, empty data dirs."""
+    """Write an etcd host's certificates, environment files, systemd units and empty data dirs."""
     if place.name in options.no_python:
         for path in (root / "usr/bin").glob("python3*"):
             path.unlink()
@@ -85,7 +88,7 @@ def write_node(root: Path, place: Place, places: Sequence[Place], options: Optio
         _remove_python_stdlib(root)
     if options.kubeadm:
         nodes = [node for node in places if node.etcd_name]
-        if place == nodes[0]:  # the authority that kubeadm signs etcd's certificates with
+        if place == nodes[0]:  # kubeadm signs etcd's certificates with this CA
             _certificates(root, {"ca.crt": pki / "ca.pem", "ca.key": pki / "ca-key.pem"})
         _write_kubelet(root, place, nodes, options, kubeadm.stacked_etcd(options, podimages.etcd_version(options)))
         return
@@ -93,20 +96,20 @@ def write_node(root: Path, place: Place, places: Sequence[Place], options: Optio
         _write_kubelet(root, place, places, options, kubeadm.external_etcd(places, options))
         return
     owner = access.ids_of(root, options.user)
-    folder = root / CERTIFICATES.lstrip("/")
-    folder.mkdir(parents=True)
+    directory = root / CERTIFICATES.lstrip("/")
+    directory.mkdir(parents=True)
     for name in ("ca.pem", *(f"{kind}-{place.name}{end}" for kind in ("member", "admin", "node") for end in ENDS)):
-        shutil.copy(pki / name, folder / name)
-        (folder / name).chmod(0o600 if name.endswith("-key.pem") else 0o644)
-    for path in (folder, *folder.iterdir()):
+        shutil.copy(pki / name, directory / name)
+        (directory / name).chmod(0o600 if name.endswith("-key.pem") else 0o644)
+    for path in (directory, *directory.iterdir()):
         os.chown(path, *owner)
-    folder.chmod(0o700)
+    directory.chmod(0o700)
     for cluster in clusters(options):
         for data in filter(None, (cluster.data_dir, kubespray.wal_dir(cluster, options))):
-            inside = root / data.lstrip("/")
-            inside.mkdir(parents=True, exist_ok=True)
-            inside.chmod(0o700)
-            os.chown(inside, *owner)
+            host_dir = root / data.lstrip("/")
+            host_dir.mkdir(parents=True, exist_ok=True)
+            host_dir.chmod(0o700)
+            os.chown(host_dir, *owner)
         _enable(root, cluster.unit, kubespray.etcd_unit(cluster, options.user))
     if options.engine:
         _write_engine(root, place, options)
@@ -116,22 +119,22 @@ def write_node(root: Path, place: Place, places: Sequence[Place], options: Optio
         _enable(root, service, kubespray.service_unit(service))
 
 
-def _write_engine(root: Path, place: Place, options: Options) -> None:
-    """Write what runs etcd in a container: the engine's settings, its image, the script that starts it, and its unit."""
+def _write_engine(root: Path, identity: Place, options: Options) -> None:
+    """Write the engine settings, wrapper script and systemd units that run etcd in a container."""
     engine = options.engine
     for path, text in containers.settings(engine).items():
         (root / path.lstrip("/")).parent.mkdir(parents=True, exist_ok=True)
         (root / path.lstrip("/")).write_text(text)
     script = root / containers.SCRIPT.lstrip("/")
-    script.write_text(containers.script(engine, place, containers.image_of(podimages.etcd_version(options))))
+    script.write_text(containers.script(engine, identity, containers.image_of(podimages.etcd_version(options))))
     script.chmod(0o755)
-    (root / UNITS / f"{MAIN.unit}.service").write_text(containers.unit(engine, place))
-    _enable(root, "lab-kubelet-host", kubeadm.host_unit())  # control groups that an engine may write to
+    (root / UNITS / f"{MAIN.unit}.service").write_text(containers.unit(engine, identity))
+    _enable(root, "lab-kubelet-host", kubeadm.host_unit())  # the engine needs writable cgroups
     _enable(root, "lab-images", containers.images_unit(engine))
 
 
 def write_control_host(root: Path, place: Place, places: Sequence[Place], options: Options, pki: Path) -> None:
-    """Write a host that has the control plane alone; etcd is elsewhere."""
+    """Write the files of a control-plane host that uses external etcd."""
     _certificates(
         root,
         {
@@ -145,21 +148,21 @@ def write_control_host(root: Path, place: Place, places: Sequence[Place], option
 
 
 def _certificates(root: Path, files: Mapping[str, Path]) -> None:
-    """Write certificates and keys where kubeadm finds them, below etcd's own folder where their names say no other."""
+    """Copy certificates and keys to a host. Relative names are resolved against kubeadm's etcd PKI directory."""
     for name, source in files.items():
         target = root / str(Path(kubeadm.PKI, name)).lstrip("/")
         target.parent.mkdir(parents=True, exist_ok=True)
         shutil.copy(source, target)
 
 
-def _write_kubelet(root: Path, place: Place, places: Sequence[Place], options: Options, etcd: object) -> None:
-    """Write what a host has before kubeadm is called there; ``places`` are those of the control plane."""
-    configuration = kubeadm.configuration(place, places, options, etcd)
+def _write_kubelet(root: Path, identity: Place, identities: Sequence[Place], options: Options, etcd: object) -> None:
+    """Write the files that a host needs before kubeadm runs. ``identities`` lists the control-plane hosts."""
+    configuration = kubeadm.configuration(identity, identities, options, etcd)
     for path, text in (
         *(() if options.kubespray else kubeadm.kubelet_files().items()),
         (kubeadm.CONFIG, configuration),
         ("/etc/containerd/config.toml", kubeadm.containerd_config(podimages.names(options)["pause"], options)),
-        ("/etc/cni/net.d/10-lab.conflist", kubeadm.network(places.index(place) + 1)),
+        ("/etc/cni/net.d/10-lab.conflist", kubeadm.network(identities.index(identity) + 1)),
     ):
         target = root / path.lstrip("/")
         target.parent.mkdir(parents=True, exist_ok=True)
@@ -170,17 +173,17 @@ def _write_kubelet(root: Path, place: Place, places: Sequence[Place], options: O
 
 
 def let_wal_in(root: Path, options: Options, *, may: bool) -> None:
-    """Let etcd make its WAL dir, or no longer: it makes it under another name beside it, and renames it.
+    """Grant or revoke a non-root etcd's write access to the parent of its WAL dir.
 
-    Only a first start does that, so an etcd that is not root has no need of the folder above later on.
+    etcd needs that access only on its first start, when it creates the WAL dir under a temporary name and renames it.
     """
     if options.wal_dir and options.user != "root":
-        above = (root / options.wal_dir.lstrip("/")).parent
-        os.chown(above, access.ids_of(root, options.user if may else "root")[0], 0)  # systemd resets modes, not owners
+        parent = (root / options.wal_dir.lstrip("/")).parent
+        os.chown(parent, access.ids_of(root, options.user if may else "root")[0], 0)  # systemd resets modes, not owners
 
 
 def write_environment(root: Path, place: Place, places: Sequence[Place], options: Options, state: str) -> None:
-    """Write the environment files of a host's members; ``state`` is new or existing."""
+    """Write the environment files of a host's members. ``state`` is the initial cluster state, "new" or "existing"."""
     nodes = [node for node in places if node.etcd_name]
     for cluster in clusters(options):
         path = root / f"etc/{cluster.unit}.env"
@@ -189,7 +192,7 @@ def write_environment(root: Path, place: Place, places: Sequence[Place], options
 
 
 def _enable(root: Path, name: str, unit: str) -> None:
-    """Write a unit and have it started at boot."""
+    """Write a systemd unit and enable it at boot."""
     (root / UNITS / f"{name}.service").write_text(unit)
     _want(root, name)
 

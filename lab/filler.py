@@ -1,4 +1,4 @@
-"""A snapshot of a wanted size, made once by a real etcd on loopback and kept in the user's cache."""
+"""Generate and cache snapshots of a given size, using a real etcd on loopback."""
 
 import base64
 import os
@@ -18,11 +18,11 @@ PUTS_PER_TXN = 100
 
 
 def snapshot(megabytes: int, etcd_dir: Path) -> Path:
-    """The file; its db is of about that size."""
-    kept = cache() / "bench" / f"{megabytes}MB.db"
-    if kept.is_file():
-        return kept
-    kept.parent.mkdir(parents=True, exist_ok=True)
+    """Return the path of a cached snapshot of about ``megabytes`` MB, generating it if needed."""
+    cached = cache() / "bench" / f"{megabytes}MB.db"
+    if cached.is_file():
+        return cached
+    cached.parent.mkdir(parents=True, exist_ok=True)
     work = Path(tempfile.mkdtemp(prefix="requorum-fill-"))
     try:
         (member,) = cluster.lay_out(work, 1, etcd_dir, "fill")
@@ -31,23 +31,23 @@ def snapshot(megabytes: int, etcd_dir: Path) -> Path:
         running = cluster.start([member], etcd_dir)
         try:
             _fill(Gateway(member.client_url, timeout=60), megabytes * 1_000_000)
-            part = kept.with_name(f".{kept.name}.{os.getpid()}.part")
+            partial = cached.with_name(f".{cached.name}.{os.getpid()}.part")
             run(
-                [etcd_dir / "etcdctl", f"--endpoints={member.client_url}", "snapshot", "save", part],
+                [etcd_dir / "etcdctl", f"--endpoints={member.client_url}", "snapshot", "save", partial],
                 seconds=300,
                 env={"ETCDCTL_API": "3", "PATH": os.defpath},
             )
-            part.rename(kept)
+            partial.rename(cached)
         finally:
             cluster.kill_at_once(running)
             cluster.end_all_below(work)
     finally:
         shutil.rmtree(work, ignore_errors=True)
-    return kept
+    return cached
 
 
 def _fill(gateway: Gateway, size: int) -> None:
-    """Objects as Kubernetes writes them, many in a transaction; a tenth of them written twice."""
+    """Write about ``size`` bytes of random values under Kubernetes-style keys, in batched transactions."""
     rng = random.Random(size)  # noqa: S311 - data to fill a db with, not a secret
     for number in range(size // (VALUE_BYTES + 200) // PUTS_PER_TXN):
         puts = []
@@ -62,28 +62,28 @@ def _fill(gateway: Gateway, size: int) -> None:
                     }
                 }
             )
-        answer = gateway.call("/v3/kv/txn", {"success": puts})
-        if not answer.get("succeeded", True):
-            raise LabError("etcd did not take a write")
+        response = gateway.call("/v3/kv/txn", {"success": puts})
+        if not response.get("succeeded", True):
+            raise LabError("etcd rejected a write")
     gateway.close()
 
 
 def restore_on(root: Path, etcdutl: Path, snapshot_file: Path, words: list[str]) -> None:
-    """Replace a host's data dir, seen from outside, by what a snapshot holds."""
-    data = root / "var/lib/etcd"
-    for child in data.iterdir():
+    """Restore a snapshot over the data dir of the host whose file system is mounted at ``root``."""
+    data_dir = root / "var/lib/etcd"
+    for child in data_dir.iterdir():
         if child.name != "lost+found":
             shutil.rmtree(child)
     fresh = root / "var/lib/etcd.fill"
     shutil.rmtree(fresh, ignore_errors=True)
-    done = subprocess.run(
+    result = subprocess.run(
         [etcdutl, "snapshot", "restore", snapshot_file, "--data-dir", fresh, *words],
         capture_output=True,
         text=True,
         timeout=300,
         check=False,
     )
-    if done.returncode:
-        raise LabError(f"the snapshot could not be restored: {done.stderr[-400:]}")
-    (fresh / "member").rename(data / "member")
+    if result.returncode:
+        raise LabError(f"the snapshot could not be restored: {result.stderr[-400:]}")
+    (fresh / "member").rename(data_dir / "member")
     fresh.rmdir()

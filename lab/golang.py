@@ -1,4 +1,4 @@
-"""A Go that is new enough, and the environment that a build of ours runs in."""
+"""Provide a recent Go toolchain and an isolated build environment."""
 
 import os
 import re
@@ -15,14 +15,16 @@ COMPILER, COMPILER_RELEASE = ("golang-1.24-go", "golang-1.24-src"), "trixie"
 
 
 def environment(work: Path) -> tuple[Path, dict[str, str]]:
-    """A Go, and the environment that it builds in below ``work``; ``GOBIN`` is ``programs`` there."""
+    """Return the go binary and the environment for building under ``work``. ``GOBIN`` is ``work/programs``."""
     go = _go(work)
-    passed = ("GOPROXY", "GOSUMDB", "GONOSUMDB")
-    kept = {
-        name: value for name, value in os.environ.items() if name.startswith(passed) or name.lower().endswith("_proxy")
+    prefixes = ("GOPROXY", "GOSUMDB", "GONOSUMDB")
+    inherited = {
+        name: value
+        for name, value in os.environ.items()
+        if name.startswith(prefixes) or name.lower().endswith("_proxy")
     }
     return go, {
-        **kept,
+        **inherited,
         "PATH": os.pathsep.join([str(go.parent), os.environ.get("PATH", os.defpath)]),
         "HOME": os.environ.get("HOME", str(work)),
         "GOPATH": str(work / "go"),
@@ -33,23 +35,25 @@ def environment(work: Path) -> tuple[Path, dict[str, str]]:
 
 
 def build(work: Path, packages: Sequence[str], version: str) -> Path:
-    """Build programs below ``work``, and return their folder. A small module needs them: ``go install`` refuses one whose
-    go.mod replaces others."""
+    """Build Go packages under ``work``, and return the directory of the binaries.
+
+    The build uses a temporary module, because ``go install`` rejects modules whose go.mod has replace directives.
+    """
     go, env = environment(work)
-    module, programs = work / "module", work / "programs"
+    module, bin_dir = work / "module", work / "programs"
     module.mkdir()
-    programs.mkdir()
-    for words in (
+    bin_dir.mkdir()
+    for args in (
         ["mod", "init", "requorum.invalid/programs"],
         ["get", *(f"{package}@{version}" for package in packages)],
-        ["build", "-trimpath", "-o", f"{programs}{os.sep}", *packages],
+        ["build", "-trimpath", "-o", f"{bin_dir}{os.sep}", *packages],
     ):
-        run([go, "-C", module, *words], seconds=BUILD_SECONDS, env={**env, "GOFLAGS": "-mod=mod -buildvcs=false"})
-    return programs
+        run([go, "-C", module, *args], seconds=BUILD_SECONDS, env={**env, "GOFLAGS": "-mod=mod -buildvcs=false"})
+    return bin_dir
 
 
 def _go(work: Path) -> Path:
-    """The machine's where it is new enough, else Debian's, unpacked beside the build."""
+    """Return the installed go binary if it is recent enough. Otherwise, unpack Debian's into ``work`` and return that."""
     for path in (shutil.which("go"), "/usr/local/go/bin/go"):
         if path and os.access(path, os.X_OK) and _is_new_enough(Path(path)):
             return Path(path)

@@ -1,4 +1,4 @@
-"""The hosts of a lab: what each is called, where it is, and where its disk lies."""
+"""The hosts of a lab, with their names, addresses and disks."""
 
 from dataclasses import dataclass
 from pathlib import Path
@@ -9,13 +9,12 @@ from lab.machine import Machine
 from lab.options import CONTROL, JUMP, Options
 
 SHARED, IMAGES, ROOTFS = "shared", "images", "rootfs"
-"""What all hosts' disks are laid over, in the lab's folder: what the lab adds, the images of pods where there are any, and the
-root file system."""
+"""The lower overlay layers of every host's disk: the lab's shared files, any pod images, and the root file system."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Host:
-    """A host of a lab. Its disk is readable and writable at ``root``, whether it runs or not."""
+    """A lab host. Its disk is readable and writable at ``root``, even when the host is powered off."""
 
     place: Place
     machine: Machine
@@ -27,47 +26,47 @@ class Host:
 
     @property
     def etcd_name(self) -> str:
-        """The member's name; empty on a host without etcd."""
+        """The etcd member name, or an empty string if the host does not run etcd."""
         return self.place.etcd_name
 
     @property
     def address(self) -> str:
-        """The host's address on the bridge."""
+        """The host's IP address in the lab's network."""
         return self.place.address
 
     @property
     def root(self) -> Path:
-        """The host's file system seen from outside."""
+        """The path at which the host's file system is mounted on this machine."""
         return self.machine.root
 
     @property
     def pid(self) -> int:
-        """The host's init as a process of this machine; 0 when the host is off."""
+        """The pid of the host's init process on this machine, or 0 if the host is off."""
         return self.machine.pid
 
 
 def hosts_of(lab: str, folder: Path, wanted: Options) -> list[Host]:
-    """All hosts of a lab: those of etcd, then the jump host and the control plane's where there is one."""
-    net = options.subnet_of(lab)
-    places = [
-        Place(name=f"node{n}", etcd_name=f"etcd{n}", address=f"{net}.{10 + n}") for n in range(1, wanted.hosts + 1)
+    """Return a lab's etcd hosts, followed by its jump host and control-plane host if it has them."""
+    subnet = options.subnet_of(lab)
+    identities = [
+        Place(name=f"node{n}", etcd_name=f"etcd{n}", address=f"{subnet}.{10 + n}") for n in range(1, wanted.hosts + 1)
     ]
     if wanted.jump:
-        places.append(Place(name=JUMP, etcd_name="", address=f"{net}.5"))
+        identities.append(Place(name=JUMP, etcd_name="", address=f"{subnet}.5"))
     if wanted.control_host:
-        places.append(Place(name=CONTROL, etcd_name="", address=f"{net}.31"))
+        identities.append(Place(name=CONTROL, etcd_name="", address=f"{subnet}.31"))
     layers = (SHARED, IMAGES, ROOTFS) if wanted.has_kubelet else (SHARED, ROOTFS)
     return [
         Host(
-            place=place,
+            place=identity,
             machine=Machine(
                 lab=lab,
-                name=place.name,
-                machine=options.machine_of(lab, place.name),
-                folder=folder / place.name,
+                name=identity.name,
+                machine=options.machine_of(lab, identity.name),
+                folder=folder / identity.name,
                 lower=tuple(folder / layer for layer in layers),
-                data_mount=wanted.data_mount and bool(place.etcd_name),
+                data_mount=wanted.data_mount and bool(identity.etcd_name),
             ),
         )
-        for place in places
+        for identity in identities
     ]

@@ -1,4 +1,4 @@
-"""Container images made on the spot: one layer of programs and the libraries that they are linked with."""
+"""Build single-layer container images from local binaries and their shared libraries."""
 
 import hashlib
 import io
@@ -15,14 +15,14 @@ _LOADER = Path("/lib64/ld-linux-x86-64.so.2")
 
 
 def write(path: Path, name: str, programs: Mapping[str, Path], command: Sequence[str]) -> None:
-    """Write an image as an archive that ``ctr images import`` takes; ``programs`` maps places in the image to files here."""
-    wanted = dict(programs)
-    for program in programs.values():
-        wanted.update({str(entry): entry for entry in _libraries(program)})
+    """Write an image archive for ``ctr images import``. ``binaries`` maps paths in the image to local files."""
+    files = dict(programs)
+    for binary in programs.values():
+        files.update({str(entry): entry for entry in _libraries(binary)})
     layer = io.BytesIO()
     with tarfile.open(fileobj=layer, mode="w") as tar:
-        for place, file in sorted(wanted.items()):
-            info = tarfile.TarInfo(place.lstrip("/"))
+        for image_path, file in sorted(files.items()):
+            info = tarfile.TarInfo(image_path.lstrip("/"))
             info.size, info.mode = file.stat().st_size, 0o755
             with file.open("rb") as content:
                 tar.addfile(info, content)
@@ -45,11 +45,10 @@ def write(path: Path, name: str, programs: Mapping[str, Path], command: Sequence
             tar.addfile(info, io.BytesIO(data))
 
 
-def _libraries(program: Path) -> list[Path]:
-    """The shared libraries of a program, its loader among them; none for a static one."""
-    done = run(["ldd", program], check=False)
-    if (
-        "statically linked" in done.stdout
-    ):  # position-independent, as conda-forge's Kubernetes: it still needs the loader
+def _libraries(binary: Path) -> list[Path]:
+    """Return the shared libraries and loader that a binary needs, or an empty list if it is fully static."""
+    result = run(["ldd", binary], check=False)
+    # A position-independent binary, such as conda-forge's Kubernetes, needs the loader even without any libraries.
+    if "statically linked" in result.stdout:
         return [_LOADER]
-    return [Path(path) for path in _LIBRARY.findall(done.stdout)] if done.returncode == 0 else []
+    return [Path(path) for path in _LIBRARY.findall(result.stdout)] if result.returncode == 0 else []

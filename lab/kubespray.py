@@ -1,4 +1,4 @@
-"""The files that Kubespray leaves on a host with external etcd, and its inventory, as text. Nothing here acts."""
+"""Generate the host files and inventory of a Kubespray cluster with external etcd. This module has no side effects."""
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
@@ -8,12 +8,12 @@ from lab.options import Options
 
 CERTIFICATES = "/etc/ssl/etcd/ssl"
 SERVICES = ("kubelet", "kube-apiserver", "kube-controller-manager", "kube-scheduler")
-"""Placeholders: units that run and come back as the real ones do, and talk to nobody."""
+"""The Kubernetes services that the lab replaces with stubs. The stubs restart like the real units but only sleep."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Place:
-    """A host by name, member name and address."""
+    """A lab host's name, etcd member name and IP address."""
 
     name: str
     etcd_name: str
@@ -22,7 +22,7 @@ class Place:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Cluster:
-    """An etcd cluster of the hosts: its unit, and what tells it from the other one."""
+    """The settings that distinguish one etcd cluster from another on the same hosts."""
 
     unit: str
     data_dir: str
@@ -44,10 +44,10 @@ EVENTS = Cluster(
 
 
 def environment(cluster: Cluster, place: Place, places: Sequence[Place], options: Options, state: str) -> str:
-    """The environment file of a member; ``state`` is new or existing."""
+    """Return a member's environment file. ``state`` is the initial cluster state, "new" or "existing"."""
     client = f"https://{place.address}:{cluster.client_port}"
     peer = f"https://{place.address}:{cluster.peer_port}"
-    together = ",".join(
+    initial_cluster = ",".join(
         f"{node.etcd_name}{cluster.suffix}=https://{node.address}:{cluster.peer_port}" for node in places
     )
     member = f"{CERTIFICATES}/member-{place.name}"
@@ -67,7 +67,7 @@ def environment(cluster: Cluster, place: Place, places: Sequence[Place], options
         f"ETCD_LISTEN_PEER_URLS={peer}",
         f"ETCD_NAME={place.etcd_name}{cluster.suffix}",
         "ETCD_PROXY=off",
-        f"ETCD_INITIAL_CLUSTER={together}",
+        f"ETCD_INITIAL_CLUSTER={initial_cluster}",
         "ETCD_AUTO_COMPACTION_RETENTION=8",
         f"ETCD_SNAPSHOT_COUNT={options.snapshot_count}",
         f"ETCD_QUOTA_BACKEND_BYTES={options.quota}",
@@ -93,12 +93,12 @@ def environment(cluster: Cluster, place: Place, places: Sequence[Place], options
 
 
 def wal_dir(cluster: Cluster, options: Options) -> str:
-    """The WAL dir of a cluster's members; empty where it is in the data dir."""
+    """Return the members' dedicated WAL dir, or an empty string if the WAL is in the data dir."""
     return f"{options.wal_dir}{cluster.suffix}" if options.wal_dir else ""
 
 
 def etcd_unit(cluster: Cluster, user: str) -> str:
-    """The unit of a member."""
+    """Return the systemd unit of an etcd member."""
     return (
         "[Unit]\nDescription=etcd\nAfter=network.target\n\n"
         f"[Service]\nType=notify\nUser={user}\nEnvironmentFile=/etc/{cluster.unit}.env\n"
@@ -108,18 +108,18 @@ def etcd_unit(cluster: Cluster, user: str) -> str:
 
 
 def service_unit(name: str) -> str:
-    """A placeholder's unit."""
+    """Return a stub systemd unit for a Kubernetes service."""
     return (
-        f"[Unit]\nDescription={name} (a placeholder of the lab)\nAfter=network.target\n\n"
+        f"[Unit]\nDescription={name} (lab stub)\nAfter=network.target\n\n"
         "[Service]\nExecStart=/bin/sleep infinity\nRestart=always\nRestartSec=10s\n\n"
         "[Install]\nWantedBy=multi-user.target\n"
     )
 
 
 def network_unit(address: str, gateway: str) -> str:
-    """The unit that gives a host its address, and shares its mounts as a real host does."""
+    """Return the systemd unit that sets a host's IP address and enables shared mount propagation, as on a real host."""
     return (
-        "[Unit]\nDescription=the address of the host\nDefaultDependencies=no\nBefore=network.target\n\n"
+        "[Unit]\nDescription=Configure the lab network\nDefaultDependencies=no\nBefore=network.target\n\n"
         "[Service]\nType=oneshot\nRemainAfterExit=yes\n"
         f"ExecStart=/bin/ip address replace {address}/24 dev host0\nExecStart=/bin/ip link set host0 up\n"
         f"ExecStart=/bin/ip route replace default via {gateway}\nExecStart=/bin/mount --make-rshared /\n\n"
@@ -128,27 +128,30 @@ def network_unit(address: str, gateway: str) -> str:
 
 
 def groups_of(places: Sequence[Place]) -> dict[str, list[Place]]:
-    """Kubespray's groups: all hosts are in all, but for a host with the control plane alone, which then no other has."""
-    control = [place for place in places if not place.etcd_name]
+    """Return the hosts in each Kubespray group.
+
+    By default, every host is in every group. A host without etcd becomes the only control-plane host.
+    """
+    control = [identity for identity in places if not identity.etcd_name]
     return {
         "kube_control_plane": control or list(places),
         "kube_node": list(places),
-        "etcd": [place for place in places if place.etcd_name],
+        "etcd": [identity for identity in places if identity.etcd_name],
     }
 
 
 def hosts_yaml(
     places: Sequence[Place], groups: Mapping[str, Sequence[Place]], user: str, key: Path, ssh_config: Path
 ) -> str:
-    """The inventory as YAML."""
+    """Return the lab's Ansible inventory in YAML format."""
     lines = ["all:", "  hosts:"]
-    for place in places:
-        lines += [f"    {place.name}:", f"      ansible_host: {place.address}", f"      ip: {place.address}"]
-        lines += [f"      access_ip: {place.address}"]
-        lines += [f"      etcd_member_name: {place.etcd_name}"] if place.etcd_name else []
+    for identity in places:
+        lines += [f"    {identity.name}:", f"      ansible_host: {identity.address}", f"      ip: {identity.address}"]
+        lines += [f"      access_ip: {identity.address}"]
+        lines += [f"      etcd_member_name: {identity.etcd_name}"] if identity.etcd_name else []
     lines += ["  vars:", *(f"    {name}: {value}" for name, value in _login(user, key, ssh_config)), "  children:"]
     for group, members in groups.items():
-        lines += [f"    {group}:", "      hosts:", *(f"        {place.name}:" for place in members)]
+        lines += [f"    {group}:", "      hosts:", *(f"        {identity.name}:" for identity in members)]
     lines += ["    k8s_cluster:", "      children:", "        kube_control_plane:", "        kube_node:"]
     return "\n".join(lines) + "\n"
 
@@ -156,15 +159,15 @@ def hosts_yaml(
 def inventory_ini(
     places: Sequence[Place], groups: Mapping[str, Sequence[Place]], user: str, key: Path, ssh_config: Path
 ) -> str:
-    """The same inventory as INI."""
-    described = {"kube_control_plane", "etcd"}
+    """Return the lab's Ansible inventory in INI format."""
+    groups_with_vars = {"kube_control_plane", "etcd"}
     lines: list[str] = []
     for group, members in groups.items():
         lines.append(f"[{group}]")
-        for place in members:
-            about = f" ansible_host={place.address} ip={place.address} access_ip={place.address}"
-            about += f" etcd_member_name={place.etcd_name}" if place.etcd_name else ""
-            lines.append(place.name + (about if group in described else ""))
+        for identity in members:
+            host_vars = f" ansible_host={identity.address} ip={identity.address} access_ip={identity.address}"
+            host_vars += f" etcd_member_name={identity.etcd_name}" if identity.etcd_name else ""
+            lines.append(identity.name + (host_vars if group in groups_with_vars else ""))
         lines.append("")
     lines += ["[k8s_cluster:children]", "kube_control_plane", "kube_node", "", "[all:vars]"]
     lines += [f"{name}={value}" for name, value in _login(user, key, ssh_config)]
@@ -181,6 +184,6 @@ def _login(user: str, key: Path, ssh_config: Path) -> list[tuple[str, str]]:
 
 
 def group_vars(deployment_type: str, *, events: bool) -> str:
-    """What a Kubespray operator sets for etcd."""
+    """Return the group_vars file with Kubespray's etcd settings."""
     lines = ["---", f"etcd_data_dir: {MAIN.data_dir}", f"etcd_deployment_type: {deployment_type}"]
     return "\n".join([*lines, *(["etcd_events_cluster_enabled: true"] if events else []), ""])

@@ -1,4 +1,4 @@
-"""A lab: hosts that can be brought up, cut off from power, damaged, booted and taken down."""
+"""Create, power off, boot and remove the hosts of a lab."""
 
 import json
 import os
@@ -24,7 +24,7 @@ ROOT = Path(__file__).resolve().parent.parent
 BOOT_SECONDS = 60.0
 HEALTHY_SECONDS = 60.0
 POD_SECONDS = 150.0
-"""A pod is up half a minute after its kubelet, later when it has to try again."""
+"""The timeout for pods to become healthy. A pod starts about 30 s after its kubelet, or later if it has to retry."""
 LOGIN_SECONDS = 30.0
 KUBEADM_SECONDS = 400.0
 API_SECONDS = 150.0
@@ -34,7 +34,7 @@ WHY_NO_ETCD = "journalctl -u etcd -u kubelet -n 100 -o cat | grep -E 'panic|fata
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Lab:
-    """Hosts on a bridge. It is all in ``folder`` and in the kernel: any process may load a lab and go on with it."""
+    """A set of hosts on a network bridge. All state is in ``directory`` or the kernel, so any process can load a lab."""
 
     name: str
     folder: Path
@@ -42,134 +42,141 @@ class Lab:
 
     @classmethod
     def up(cls, name: str, hosts: int = 3, **wanted: Any) -> "Lab":
-        """Make a lab and bring it up; returns when every member is healthy. Takes it down again when that fails."""
+        """Create and start a lab, and wait until every member is healthy. The lab is removed if this fails."""
         if os.geteuid() != 0:
-            raise LabError("only root can make hosts", "run it with sudo")
-        asked = Options(hosts=hosts, **wanted).checked()
-        lab = cls(name=name, folder=options.folder_of(name), options=asked)
-        layers = cls.prepare(asked)
+            raise LabError("creating lab hosts requires root", "rerun the command with sudo")
+        lab_options = Options(hosts=hosts, **wanted).checked()
+        lab = cls(name=name, folder=options.folder_of(name), options=lab_options)
+        layers = cls.prepare(lab_options)
         try:
             lab.folder.mkdir(parents=True)
         except FileExistsError:
-            raise LabError(f"there is a lab {name} already", "take it down first") from None
+            raise LabError(
+                f"a lab named {name} already exists", f"run `./dev lab down --name {name}` to remove it"
+            ) from None
         try:
             lab._lay_out(layers)
             lab._start()
         except BaseException as err:
-            last_words = lab._last_words() if isinstance(err, LabError) else ""
+            diagnostics = lab._last_words() if isinstance(err, LabError) else ""
             lab.down()
-            if isinstance(err, LabError) and last_words:
-                raise LabError(f"{err}\n{last_words}", err.hint) from err
+            if isinstance(err, LabError) and diagnostics:
+                raise LabError(f"{err}\n{diagnostics}", err.hint) from err
             raise
         return lab
 
     @classmethod
     def prepare(cls, wanted: Options) -> dict[str, Path]:
-        """Build what the disks of such a lab's hosts are laid over, where it is not there yet."""
+        """Return the cached overlay layers for the hosts' disks, building any that are missing."""
         rootfs.install_programs()
         if not wanted.has_kubelet:
             extra = rootfs.ENGINES.get(wanted.engine, ()) + rootfs.UPS.get(wanted.ups, ())
             return {ROOTFS: rootfs.built(extra + rootfs.CLOCKS * wanted.clocks)}
-        more = roles.PACKAGES if wanted.kubespray else ()
-        return {ROOTFS: rootfs.built((*rootfs.KUBELET, *more)), IMAGES: podimages.layer(wanted)}
+        packages = roles.PACKAGES if wanted.kubespray else ()
+        return {ROOTFS: rootfs.built((*rootfs.KUBELET, *packages)), IMAGES: podimages.layer(wanted)}
 
     @classmethod
     def load(cls, name: str) -> "Lab":
-        """The lab of that name; raises LabError when there is none."""
-        folder = options.folder_of(name)
-        if not (folder / "lab.json").is_file():
-            raise LabError(f"there is no lab {name}", "bring one up first")
-        return cls(name=name, folder=folder, options=options.load(folder / "lab.json"))
+        """Return the existing lab with this name. Raises LabError if there is none."""
+        directory = options.folder_of(name)
+        if not (directory / "lab.json").is_file():
+            raise LabError(f"no lab named {name} exists", f"run `./dev lab up --name {name}` to create it")
+        return cls(name=name, folder=directory, options=options.load(directory / "lab.json"))
 
     @classmethod
     def remove(cls, name: str) -> None:
-        """End and remove everything of that name, whatever is left of it. Does nothing when nothing is."""
-        folder = options.folder_of(name)
-        ours = re.compile(rf"rq-{re.escape(name)}-(node\d|{JUMP}|{CONTROL})")
-        groups = [path for place in machine.hierarchies() for path in place.glob("rq-*") if ours.fullmatch(path.name)]
-        machine.end(groups)
+        """Stop and delete the named lab, even if it is incomplete. Do nothing if it does not exist."""
+        directory = options.folder_of(name)
+        pattern = re.compile(rf"rq-{re.escape(name)}-(node\d|{JUMP}|{CONTROL})")
+        cgroups = [
+            path
+            for hierarchy in machine.hierarchies()
+            for path in hierarchy.glob("rq-*")
+            if pattern.fullmatch(path.name)
+        ]
+        machine.end(cgroups)
         network.tear_down(name)
         for host in (JUMP, CONTROL, *(f"node{n}" for n in range(1, 6))):
-            machine.forget(folder / host / "root", options.machine_of(name, host))
-        machine.unmount_below(folder)
-        if folder.exists():
-            run(["rm", "-rf", "--one-file-system", folder])
+            machine.forget(directory / host / "root", options.machine_of(name, host))
+        machine.unmount_below(directory)
+        if directory.exists():
+            run(["rm", "-rf", "--one-file-system", directory])
 
     def down(self) -> None:
-        """End and remove everything of this lab."""
+        """Stop this lab and delete its hosts, network and files."""
         self.remove(self.name)
 
     @property
     def hosts(self) -> list[Host]:
-        """The hosts of etcd."""
+        """The hosts that run etcd."""
         return [host for host in self.machines if host.etcd_name]
 
     @property
     def machines(self) -> list[Host]:
-        """All hosts: those of etcd, and the jump host and the control plane's where there is one."""
+        """All hosts, including the jump host and the control-plane host if the lab has them."""
         return hosts_of(self.name, self.folder, self.options)
 
     def host(self, name: str) -> Host:
-        """A host by name; raises LabError."""
+        """Return the host with this name. Raises LabError if there is none."""
         for host in self.machines:
             if host.name == name:
                 return host
-        raise LabError(f"the lab {self.name} has no host {name}")
+        raise LabError(f"lab {self.name} has no host named {name}")
 
     @property
     def ssh_config(self) -> Path:
-        """The file to call ssh with, on the operator's side: ``ssh -F FILE node1``."""
+        """The ssh config file for reaching the hosts from the lab's network namespace, as in ``ssh -F FILE node1``."""
         return self.folder / "ssh_config"
 
     @property
     def inventory(self) -> Path:
-        """The folder of the inventory: hosts.yaml, inventory.ini, group_vars."""
+        """The inventory directory, which contains hosts.yaml, inventory.ini and group_vars."""
         return self.folder / "inventory"
 
     @property
     def pki(self) -> Path:
-        """The folder of the authority and of every host's certificates."""
+        """The directory that contains the CA and every host's certificates."""
         return self.folder / "pki"
 
     @property
     def kubeconfig(self) -> Path:
-        """What kubectl is called with, on the operator's side, where kubeadm made the cluster."""
+        """The admin kubeconfig file. It exists only if the lab has a kubeadm control plane."""
         return self.folder / "admin.conf"
 
     @property
     def endpoints(self) -> dict[str, str]:
-        """The client URL of each member, by the host's name."""
+        """The client URL of each member, keyed by host name."""
         return {host.name: f"https://{host.address}:{MAIN.client_port}" for host in self.hosts}
 
     @property
     def api_hosts(self) -> list[str]:
-        """The hosts with an API server."""
+        """The names of the hosts that run an API server."""
         if self.options.kubeadm or self.options.kubespray:
             return [host.name for host in self.hosts]
         return [CONTROL] if self.options.control_host else []
 
     def kubectl_words(self, *words: str, host: str = "") -> list[str | Path]:
-        """The command that asks the API server on ``host``, or that of the first host of the control plane."""
+        """Return a kubectl command line for the API server on ``host``, by default the first control-plane host."""
         server = [f"--server=https://{self.host(host).address}:{kubeadm.API_PORT}"] if host else []
         program = kubernetes.binaries(self.options.kubernetes) / "kubectl"
         return [program, f"--kubeconfig={self.kubeconfig}", "--cache-dir=/dev/null", *server, *words]
 
     def kubectl(self, *words: str, host: str = "", given: object = None) -> str:
-        """What kubectl prints; ``given`` goes to its stdin as JSON. Raises LabError."""
-        said = json.dumps(given) if given is not None else None
-        done = self.operator(
-            self.kubectl_words(*words, host=host), input=said, capture_output=True, text=True, timeout=120
+        """Run kubectl and return its stdout. ``stdin_json`` is serialized as its input. Raises LabError on failure."""
+        stdin = json.dumps(given) if given is not None else None
+        result = self.operator(
+            self.kubectl_words(*words, host=host), input=stdin, capture_output=True, text=True, timeout=120
         )
-        if done.returncode:
-            raise LabError(f"kubectl {shlex.join(words)}: {done.stderr.strip()}")
-        return str(done.stdout)
+        if result.returncode:
+            raise LabError(f"kubectl {shlex.join(words)}: {result.stderr.strip()}")
+        return str(result.stdout)
 
     def play(self, *words: str | Path, task_seconds: int = 300) -> str:
-        """What ``ansible-playbook`` prints in the folder of the Kubespray that laid the hosts out; raises LabError."""
+        """Run ``ansible-playbook`` in this lab's Kubespray checkout and return its output. Raises LabError on failure."""
         return roles.play(self.name, self.inventory, self.options.kubespray, words, task_seconds)
 
     def wait_api(self) -> None:
-        """Wait until every API server is ready; raises LabError."""
+        """Wait until every API server is ready. Raises LabError on timeout."""
         deadline = time.monotonic() + API_SECONDS
         for host in self.api_hosts:
             while True:
@@ -184,11 +191,11 @@ class Lab:
                     time.sleep(0.5)
 
     def cut(self, *names: str) -> None:
-        """Cut the power of these hosts, of all hosts of etcd when none is named; all at once."""
+        """Cut the power to the named hosts simultaneously. The default is all etcd hosts."""
         machine.cut([host.machine for host in self._named(names)])
 
     def boot(self, *names: str) -> None:
-        """Switch these hosts on, all that are off when none is named; returns when each lets the operator in."""
+        """Power on the named hosts (by default, all that are off), and wait until they accept ssh logins."""
         network.set_up(self.name)
         hosts = [self.host(name) for name in names] or self.machines
         for host in hosts:
@@ -200,7 +207,7 @@ class Lab:
             list(pool.map(lambda host: self._wait_login(host.name), hosts))
 
     def block(self, name: str) -> None:
-        """Drop packets to a host's ssh port while the host lives on; its members still talk to each other."""
+        """Drop packets to a host's ssh port. The host keeps running, and etcd traffic is unaffected."""
         network.block_ssh(self.name, self.host(name).machine.machine)
 
     def unblock(self, name: str) -> None:
@@ -208,35 +215,36 @@ class Lab:
         network.unblock_ssh(self.name, self.host(name).machine.machine)
 
     def isolate(self, on: bool = True) -> None:
-        """Keep the hosts of etcd from each other, so that none has a leader; or no longer."""
+        """Partition the etcd hosts from each other so that they lose their leader. ``on=False`` heals the partition."""
         network.isolate(self.name, [host.machine.machine for host in self.hosts], on)
 
     def operator(self, argv: Sequence[str | Path], **kwargs: Any) -> "subprocess.CompletedProcess[Any]":
-        """``subprocess.run`` on the operator's side of the bridge."""
+        """Call ``subprocess.run`` in the lab's network namespace, which acts as the operator's machine."""
         kwargs.setdefault("timeout", 600)
         return subprocess.run(network.enter(self.name, argv), **{"check": False, **kwargs})
 
     def ssh(self, host: str, command: str | Sequence[str], check: bool = True, timeout: float = 60.0) -> str:
-        """Run a script or a command on a host as the operator, and return its stdout; raises LabError.
+        """Run a script or command on a host over ssh, and return its stdout. Raises LabError on failure.
 
-        Without ``check`` the command may fail, but ssh itself may not: its empty output would look like an answer.
+        With ``check=False``, the command may fail. A failure of ssh itself still raises, because its empty output could
+        be mistaken for a result.
         """
         script = command if isinstance(command, str) else shlex.join(command)
         argv = network.enter(self.name, ["ssh", "-F", self.ssh_config, "-o", "BatchMode=yes", host, script])
-        done = run(argv, check=check, seconds=timeout)
-        if done.returncode == SSH_FAILED:
-            raise LabError(f"ssh to {host} failed: {done.stderr.strip()}")
-        return done.stdout
+        result = run(argv, check=check, seconds=timeout)
+        if result.returncode == SSH_FAILED:
+            raise LabError(f"ssh to {host} failed: {result.stderr.strip()}")
+        return result.stdout
 
     def etcdctl(self, *words: str, check: bool = True, cluster: Cluster = MAIN, hosts: Sequence[str] = ()) -> Any:
-        """Ask all endpoints (or those of ``hosts``) with etcdctl; returns the parsed JSON, None for none."""
-        asked = [self.host(host) for host in hosts] or self.hosts
-        done = run(
+        """Run etcdctl against ``hosts`` (by default, all members). Return its parsed JSON output, or None if empty."""
+        targets = [self.host(host) for host in hosts] or self.hosts
+        result = run(
             network.enter(
                 self.name,
                 [
                     Path(self.options.etcd_dir) / "etcdctl",
-                    f"--endpoints={','.join(f'https://{host.address}:{cluster.client_port}' for host in asked)}",
+                    f"--endpoints={','.join(f'https://{host.address}:{cluster.client_port}' for host in targets)}",
                     f"--cacert={self.pki / 'ca.pem'}",
                     f"--cert={self.pki / 'admin-node1.pem'}",
                     f"--key={self.pki / 'admin-node1-key.pem'}",
@@ -248,24 +256,24 @@ class Lab:
             env={"PATH": os.environ.get("PATH", os.defpath)},
         )
         try:
-            return json.loads(done.stdout) if done.stdout.strip() else None
+            return json.loads(result.stdout) if result.stdout.strip() else None
         except ValueError as err:
-            raise LabError(f"etcdctl {shlex.join(words)} printed no JSON: {done.stdout[:200]}") from err
+            raise LabError(f"`etcdctl {shlex.join(words)}` printed invalid JSON: {result.stdout[:200]}") from err
 
     def healthy(self, cluster: Cluster = MAIN) -> dict[str, bool]:
-        """Whether each member commits a proposal, by the host's name."""
-        answer = self.etcdctl("endpoint", "health", check=False, cluster=cluster) or []
-        good = {status["endpoint"] for status in answer if status["health"]}
-        return {host.name: f"https://{host.address}:{cluster.client_port}" in good for host in self.hosts}
+        """Return whether each member can commit a proposal, keyed by host name."""
+        statuses = self.etcdctl("endpoint", "health", check=False, cluster=cluster) or []
+        healthy_urls = {status["endpoint"] for status in statuses if status["health"]}
+        return {host.name: f"https://{host.address}:{cluster.client_port}" in healthy_urls for host in self.hosts}
 
     def wait_healthy(self, seconds: float = HEALTHY_SECONDS) -> None:
-        """Wait until every member commits a proposal; raises LabError."""
+        """Wait until every member can commit a proposal. Raises LabError on timeout."""
         deadline = time.monotonic() + seconds
         for cluster in disk.clusters(self.options):
             while not all((healthy := self.healthy(cluster)).values()):
                 if time.monotonic() > deadline:
-                    ill = ", ".join(name for name, good in healthy.items() if not good)
-                    raise LabError(f"{cluster.unit} on {ill} is not healthy after {seconds:.0f} s")
+                    unhealthy = ", ".join(name for name, good in healthy.items() if not good)
+                    raise LabError(f"{cluster.unit} on {unhealthy} is not healthy after {seconds:.0f} s")
                 time.sleep(0.2)
 
     def _named(self, names: Sequence[str]) -> list[Host]:
@@ -284,12 +292,12 @@ class Lab:
                 return
 
     def _lay_out(self, layers: Mapping[str, Path]) -> None:
-        """Write everything that lies in the lab's folder and on the hosts' disks."""
+        """Populate the lab directory and the hosts' disks."""
         self.options.save(self.folder / "lab.json")
         for name, layer in layers.items():
             (self.folder / name).symlink_to(layer)
         keys, machines = self.folder / "keys", self.machines
-        places = [host.place for host in machines]
+        identities = [host.place for host in machines]
         with ThreadPoolExecutor(3) as pool:
             jobs = [
                 pool.submit(
@@ -301,26 +309,29 @@ class Lab:
                         if host.name != JUMP
                     },
                 ),
-                pool.submit(access.make_keys, keys, [place.name for place in places]),
+                pool.submit(access.make_keys, keys, [identity.name for identity in identities]),
                 pool.submit(disk.write_shared, self.folder / SHARED, self.options),
             ]
             for job in jobs:
                 job.result()
-        access.write(self.folder, keys, places, self.options)
+        access.write(self.folder, keys, identities, self.options)
         if self.options.kubespray:
             roles.write(self.folder / SHARED, self.inventory, self.options)
         jump_address = self.host(JUMP).address if self.options.jump else ""
         for host in machines:
             machine.mount(host.machine)
-            disk.write_host(host.root, host.place, places, f"{options.subnet_of(self.name)}.1")
+            disk.write_host(host.root, host.place, identities, f"{options.subnet_of(self.name)}.1")
             access.write_sshd(host.root, keys, host.place, jump_address)
             if host.etcd_name:
-                disk.write_node(host.root, host.place, places, self.options, self.pki)
+                disk.write_node(host.root, host.place, identities, self.options, self.pki)
             elif host.name == CONTROL:
-                disk.write_control_host(host.root, host.place, places, self.options, self.pki)
+                disk.write_control_host(host.root, host.place, identities, self.options, self.pki)
 
     def _start(self) -> None:
-        """Boot all hosts into a new cluster; from then on their files say that the cluster exists (not kubeadm's)."""
+        """Boot all hosts and bootstrap a new cluster.
+
+        Unless kubeadm or Kubespray installs etcd, the members' initial cluster state is then changed to "existing".
+        """
         self.boot()
         if self.options.kubespray:
             playbook = self.folder / "installation.yml"
@@ -333,16 +344,16 @@ class Lab:
             self.wait_api()
             return
         self.wait_healthy()
-        places = [host.place for host in self.hosts]
+        identities = [host.place for host in self.hosts]
         for host in self.hosts:
-            disk.write_environment(host.root, host.place, places, self.options, "existing")
+            disk.write_environment(host.root, host.place, identities, self.options, "existing")
             disk.let_wal_in(host.root, self.options, may=False)
         if self.options.control_host:
             self._begin_with_kubeadm([self.host(CONTROL)])
             self.wait_api()
 
     def _begin_with_kubeadm(self, hosts: Sequence[Host]) -> None:
-        """Have kubeadm make the control plane on the first host, and the others join it, all at once."""
+        """Run ``kubeadm init`` on the first host, then ``kubeadm join`` on the others in parallel."""
         first, *others = hosts
         self.ssh(first.name, kubeadm.INIT, timeout=KUBEADM_SECONDS)
         with ThreadPoolExecutor(max(len(others), 1)) as pool:
@@ -350,7 +361,7 @@ class Lab:
         shutil.copy(first.root / kubeadm.ADMIN.lstrip("/"), self.kubeconfig)
 
     def _last_words(self) -> str:
-        """The last that each host said: etcd, or where nobody gets in, the boot."""
+        """Return each host's latest etcd and kubelet errors, or the end of its console log if none can be read."""
         parts = []
         for host in self.machines:
             lines: list[str] = []

@@ -1,6 +1,6 @@
-"""A db of any size, written page by page: an etcd that is to take millions of writes needs most of an hour for it.
+"""Write a large db directly, page by page. A real etcd would need most of an hour for millions of writes.
 
-It is laid out as bbolt does it for values that are written once, in the order of their revisions: two in a leaf.
+The layout matches bbolt's for values that are written once: revision order, with two records per leaf page.
 """
 
 import struct
@@ -20,11 +20,11 @@ _META = struct.Struct("<IIIIQQQQQ")
 _FREELIST_AT, _FIRST = 2, 3
 
 Child = tuple[bytes, int]
-"""A page's first key, and its id."""
+"""A reference to a child page: its first key and its page ID."""
 
 
 def write(path: Path, keys: int, value: bytes = bytes(range(256)) * 15) -> None:
-    """Write a db with so many keys, all of them live; of some 4 kB each, unless their ``value`` is another."""
+    """Write a db with ``keys`` live keys. With the default ``value``, each takes about 4 kB."""
     with path.open("wb") as file:
         file.seek(_FIRST * PAGE)
         level = [*_leaves(file, keys, value)]
@@ -44,12 +44,12 @@ def write(path: Path, keys: int, value: bytes = bytes(range(256)) * 15) -> None:
 
 def _leaves(file: BinaryIO, keys: int, value: bytes) -> Iterator[Child]:
     for first in range(2, keys + 2, IN_A_LEAF):
-        mains = range(first, min(first + IN_A_LEAF, keys + 2))
-        yield _page(file, bbolt.LEAF, [(_REVISION.pack(main, ord("_"), 0), _record(main, value)) for main in mains])
+        revisions = range(first, min(first + IN_A_LEAF, keys + 2))
+        yield _page(file, bbolt.LEAF, [(_REVISION.pack(main, ord("_"), 0), _record(main, value)) for main in revisions])
 
 
 def _record(main: int, value: bytes) -> bytes:
-    """A ``mvccpb.KeyValue`` that was written once."""
+    """Encode the ``mvccpb.KeyValue`` of a key that was created at revision ``main`` and never modified."""
     key, revision = b"/registry/configmaps/default/%012d" % main, _varint(main)
     return b"".join(
         (
@@ -68,15 +68,15 @@ def _record(main: int, value: bytes) -> bytes:
 
 
 def _varint(number: int) -> bytes:
-    out = bytearray()
+    encoded = bytearray()
     while number > 127:
-        out.append(number & 127 | 128)
+        encoded.append(number & 127 | 128)
         number >>= 7
-    return bytes((*out, number))
+    return bytes((*encoded, number))
 
 
 def _bucket(pgid: int) -> bytes:
-    """A bucket's header; an empty one has its page behind it."""
+    """Encode a bucket header. An empty bucket (``pgid`` 0) is followed by its inline page."""
     return struct.pack("<QQ", pgid, 0) + (b"" if pgid else _HEADER.pack(0, bbolt.LEAF, 0, 0))
 
 

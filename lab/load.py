@@ -1,7 +1,7 @@
-"""Writers against the lab's endpoints over TLS, and the audit of what they were told, on the operator's side.
+"""Generate write load on a lab's members over TLS, and audit the acknowledged writes.
 
-The writers and the audit are the rehearsal's own; here they get client certificates, keys of their own per run, and a
-file: JSON lines, one per request, in the order in which the answers came.
+This module reuses the writers and audit of :mod:`requorum.rehearsal`, with client certificates and a unique key prefix
+per run. Each request is recorded as one line of JSON, in the order in which the responses arrived.
 """
 
 import dataclasses
@@ -34,21 +34,22 @@ ROOT = Path(__file__).resolve().parent.parent
 
 
 def context_of(lab: Lab) -> ssl.SSLContext:
-    """TLS with the lab's authority and node1's admin certificate."""
+    """Return a TLS context with the lab's CA and node1's admin certificate."""
     context = ssl.create_default_context(cafile=str(lab.pki / "ca.pem"))
     context.load_cert_chain(lab.pki / "admin-node1.pem", lab.pki / "admin-node1-key.pem")
     return context
 
 
 def write(lab: Lab, out: Path, *, count: int, seconds: float, seed: int, patience: int) -> int:
-    """Write for some seconds, or until SIGTERM, or until no writer gets an answer; returns how many were acknowledged.
+    """Run the writers, and return the number of acknowledged writes.
 
-    ``out`` grows while it runs, and is whole and on the disk when this returns. Killed before, it lacks the last
-    tenth of a second.
+    They stop after ``seconds``, on SIGTERM, or when none gets a response. Operations are appended to
+    ``operations_file`` as they finish, and the file is synced before returning. If the process is killed, the last 0.1
+    s are missing.
     """
-    asked = threading.Event()
+    stopping = threading.Event()
     for number in (signal.SIGTERM, signal.SIGINT):
-        signal.signal(number, functools.partial(_stop, asked))
+        signal.signal(number, functools.partial(_stop, stopping))
     load = Load(
         list(lab.endpoints.values()),
         writers=count,
@@ -61,52 +62,53 @@ def write(lab: Lab, out: Path, *, count: int, seconds: float, seed: int, patienc
     written = 0
     with out.open("a") as file:
         load.start()
-        while time.monotonic() < deadline and not asked.wait(TICK_SECONDS) and _writing(load):
+        while time.monotonic() < deadline and not stopping.wait(TICK_SECONDS) and _writing(load):
             written += _append(file, load.operations[written:])
         load.stop()
         _append(file, load.operations[written:])
         os.fsync(file.fileno())
-    signal.signal(signal.SIGTERM, signal.SIG_IGN)  # all is written; Python's end would put the default back
+    # Python would restore the default handler during exit, and a late SIGTERM would then look like a failure.
+    signal.signal(signal.SIGTERM, signal.SIG_IGN)
     return load.acknowledged
 
 
 def read(paths: Iterable[Path]) -> list[Operation]:
-    """The operations of some files; raises LabError for a line that is none."""
+    """Return the operations recorded in ``paths``. Raises LabError if a line is invalid."""
     operations = []
     for path in paths:
         for number, line in enumerate(path.read_text().splitlines(), 1):
             try:
                 operations.append(Operation(**json.loads(line)))
             except (ValueError, TypeError) as err:
-                raise LabError(f"{path}:{number} is no operation") from err
+                raise LabError(f"{path}:{number}: invalid operation record") from err
     return operations
 
 
 def audit(lab: Lab, operations: Iterable[Operation], hosts: Iterable[str] = ()) -> Audit:
-    """Look for every acknowledged write on every member by itself; with ``hosts`` on the members there alone."""
-    wanted = list(hosts) or list(lab.endpoints)
+    """Check each member separately for every acknowledged write. ``hosts`` limits the check to those hosts."""
+    names = list(hosts) or list(lab.endpoints)
     try:
-        return auditor.audit(list(operations), {name: lab.endpoints[name] for name in wanted}, context_of(lab))
+        return auditor.audit(list(operations), {name: lab.endpoints[name] for name in names}, context_of(lab))
     except NoAnswer as err:
-        raise LabError(f"a member does not answer: {err}", "bring the whole cluster up first") from err
+        raise LabError(f"a member did not respond: {err}", "start all members first") from err
 
 
 def document(found: Audit) -> str:
-    """An audit as JSON."""
+    """Return an audit result as JSON."""
     return json.dumps(dataclasses.asdict(found), indent=1)
 
 
 def start(
     lab: Lab, out: Path, *, count: int = 8, seconds: float = 120, seed: int = 1, patience: int = 3
 ) -> "subprocess.Popen[bytes]":
-    """Start the writers as a child process on the operator's side; :func:`stop` it."""
-    words = ["--name", lab.name, "--seconds", str(seconds), "--writers", str(count), "--seed", str(seed)]
-    words += ["--patience", str(patience)]
-    return subprocess.Popen(_command(lab, "load", *words, "--out", str(out)), cwd=ROOT, stdin=subprocess.DEVNULL)
+    """Start the writers in a child process in the lab's network namespace. Use :func:`stop` to end it."""
+    args = ["--name", lab.name, "--seconds", str(seconds), "--writers", str(count), "--seed", str(seed)]
+    args += ["--patience", str(patience)]
+    return subprocess.Popen(_command(lab, "load", *args, "--out", str(out)), cwd=ROOT, stdin=subprocess.DEVNULL)
 
 
 def wait_for(out: Path, acknowledged: int, seconds: float) -> None:
-    """Wait until so many writes were acknowledged; raises LabError."""
+    """Wait until at least ``acknowledged`` writes have been acknowledged. Raises LabError on timeout."""
     deadline = time.monotonic() + seconds
     while (count := sum(operation.acknowledged for operation in _whole_lines(out))) < acknowledged:
         if time.monotonic() > deadline:
@@ -115,24 +117,27 @@ def wait_for(out: Path, acknowledged: int, seconds: float) -> None:
 
 
 def stop(child: "subprocess.Popen[bytes]") -> None:
-    """End the writers, with everything that they were told in their file; raises LabError when they failed."""
+    """Stop the writers and wait for them to record their last operations. Raises LabError if they failed."""
     child.terminate()
     try:
         code = child.wait(60)
     except subprocess.TimeoutExpired:
         child.kill()
         child.wait(10)
-        raise LabError("the writers do not stop") from None
+        raise LabError("the writers did not stop in time") from None
     if code != 0:
-        raise LabError(f"the writers ended with exit code {code}")
+        raise LabError(f"the writers exited with code {code}")
 
 
 def audited(lab: Lab, *files: Path, hosts: Iterable[str] = ()) -> dict[str, Any]:
-    """The audit of these files, by a child process on the operator's side; raises LabError when it cannot read."""
-    words = [word for path in files for word in ("--operations", str(path))]
-    words += [word for host in hosts for word in ("--host", host)]
-    done = subprocess.run(
-        _command(lab, "audit", "--name", lab.name, *words, "-o", "json"),
+    """Audit the operations in ``files`` from a child process in the lab's network namespace, and return the report.
+
+    Raises LabError if the audit produces no report.
+    """
+    args = [word for path in files for word in ("--operations", str(path))]
+    args += [word for host in hosts for word in ("--host", host)]
+    result = subprocess.run(
+        _command(lab, "audit", "--name", lab.name, *args, "-o", "json"),
         cwd=ROOT,
         check=False,
         stdin=subprocess.DEVNULL,
@@ -140,18 +145,18 @@ def audited(lab: Lab, *files: Path, hosts: Iterable[str] = ()) -> dict[str, Any]
         text=True,
         timeout=AUDIT_SECONDS,
     )
-    if not done.stdout.strip():
-        raise LabError(f"the audit failed: {done.stderr.strip()}")
-    report: dict[str, Any] = json.loads(done.stdout)
+    if not result.stdout.strip():
+        raise LabError(f"the audit failed: {result.stderr.strip()}")
+    report: dict[str, Any] = json.loads(result.stdout)
     return report
 
 
-def _command(lab: Lab, *words: str) -> list[str]:
-    return network.enter(lab.name, [sys.executable, "-m", "lab", *words])
+def _command(lab: Lab, *args: str) -> list[str]:
+    return network.enter(lab.name, [sys.executable, "-m", "lab", *args])
 
 
-def _whole_lines(out: Path) -> list[Operation]:
-    text = out.read_text() if out.exists() else ""
+def _whole_lines(operations_file: Path) -> list[Operation]:
+    text = operations_file.read_text() if operations_file.exists() else ""
     return [Operation(**json.loads(line)) for line in text[: text.rfind("\n") + 1].splitlines()]
 
 
@@ -161,8 +166,8 @@ def _append(file: TextIO, operations: list[Operation]) -> int:
     return len(operations)
 
 
-def _stop(asked: threading.Event, _number: int, _frame: FrameType | None) -> None:
-    asked.set()
+def _stop(stopping: threading.Event, _number: int, _frame: FrameType | None) -> None:
+    stopping.set()
 
 
 def _writing(load: Load) -> bool:

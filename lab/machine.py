@@ -1,7 +1,7 @@
-"""One host: a systemd-nspawn container with an overlay of its own and a control group of its own.
+"""Run a lab host as a systemd-nspawn container with its own overlay file system and cgroups.
 
-Whatever a host runs is in its control groups, so that is how it is found and ended, by whatever process and after
-whatever crash. Without groups of their own all hosts would share one /system.slice (measured).
+All of a host's processes are in its cgroups, so any process can find and kill them, even after a crash. Without
+separate cgroups, all hosts were observed to share one /system.slice.
 """
 
 import os
@@ -20,12 +20,12 @@ DATA_DIR = "var/lib/etcd"
 DATA_BYTES = 4 << 30
 END_SECONDS = 20.0
 ENTER_GROUPS = 'while [ "$1" != -- ]; do echo $$ >"$1" || exit 1; shift; done; shift; exec "$@"'
-"""sh: put itself into every group that is named before the ``--``, and become the command behind it."""
+"""A shell script that joins each cgroup listed before ``--``, then executes the command after it."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Machine:
-    """A host of the lab named ``lab``; ``folder`` keeps its disk, ``lower`` is what its disk is laid over."""
+    """The container of a lab host. ``directory`` holds its disk, and ``lower`` lists its read-only overlay layers."""
 
     lab: str
     name: str
@@ -36,17 +36,17 @@ class Machine:
 
     @property
     def root(self) -> Path:
-        """The host's file system seen from outside, whether it runs or not."""
+        """The path at which the host's file system is mounted on this machine, even when the host is off."""
         return self.folder / "root"
 
     @property
     def console(self) -> Path:
-        """What the host said while it booted."""
+        """The file that records the host's console output."""
         return self.folder / "console.log"
 
     @property
     def pid(self) -> int:
-        """The process of this machine that is the host's init, 0 when the host is off."""
+        """The pid of the host's init process on this machine, or 0 if the host is off."""
         for pid in self.pids():
             with suppress(OSError):
                 match = re.search(r"^NSpid:\s+\d+\s+1$", Path(f"/proc/{pid}/status").read_text(), re.MULTILINE)
@@ -56,37 +56,37 @@ class Machine:
 
     @property
     def groups(self) -> list[Path]:
-        """The host's control groups, there or not."""
+        """The paths of the host's cgroups, whether or not they exist."""
         return [path / f"rq-{self.lab}-{self.name}" for path in hierarchies()]
 
     def pids(self) -> set[int]:
-        """Every process of the host, and the one that holds it."""
+        """Return the pids of all the host's processes, including systemd-nspawn itself."""
         return pids_of(self.groups)
 
 
 def hierarchies() -> list[Path]:
-    """Where this machine's control groups are mounted."""
+    """Return the mount points of this machine's cgroup hierarchies."""
     mounts = [line.split() for line in Path("/proc/mounts").read_text().splitlines()]
-    return [Path(words[1]) for words in mounts if words[2] in ("cgroup", "cgroup2")]
+    return [Path(fields[1]) for fields in mounts if fields[2] in ("cgroup", "cgroup2")]
 
 
 def pids_of(groups: Iterable[Path]) -> set[int]:
-    """Every process in the groups and below them; a group that goes meanwhile has none (os.walk passes it over)."""
+    """Return the pids in the given cgroups and their descendants. A cgroup that disappears during the scan is skipped."""
     pids: set[int] = set()
     for group in groups:
-        for folder, _, _ in os.walk(group):
+        for directory, _, _ in os.walk(group):
             with suppress(OSError):
-                pids.update(int(word) for word in Path(folder, "cgroup.procs").read_text().split())
+                pids.update(int(word) for word in Path(directory, "cgroup.procs").read_text().split())
     return pids
 
 
 def mount(machine: Machine) -> None:
-    """Mount the host's disk from outside, where it is not mounted; made empty when it is not there."""
+    """Mount the host's disk on this machine unless it is already mounted. Create the disk if it does not exist."""
     for part in ("upper", "work", "root"):
         (machine.folder / part).mkdir(parents=True, exist_ok=True)
     if not os.path.ismount(machine.root):
-        below = ":".join(str(path) for path in machine.lower)
-        layers = f"lowerdir={below},upperdir={machine.folder / 'upper'},workdir={machine.folder / 'work'}"
+        lower_dirs = ":".join(str(path) for path in machine.lower)
+        layers = f"lowerdir={lower_dirs},upperdir={machine.folder / 'upper'},workdir={machine.folder / 'work'}"
         run(["mount", "-t", "overlay", "-o", layers, f"requorum-lab-{machine.machine}", machine.root])
     data = machine.root / DATA_DIR
     if machine.data_mount and not os.path.ismount(data):
@@ -100,7 +100,7 @@ def mount(machine: Machine) -> None:
 
 
 def start(machine: Machine) -> None:
-    """Switch the host on; returns while it boots. The host outlives this process."""
+    """Power on a host without waiting for it to boot. The host outlives this process."""
     if machine.pid:
         return
     mount(machine)
@@ -117,13 +117,13 @@ def start(machine: Machine) -> None:
     procs = [str(group / "cgroup.procs") for group in machine.groups]
     argv = ["sh", "-c", ENTER_GROUPS, "sh", *procs, "--", *network.enter(machine.lab, nspawn)]
     logged = ["sh", "-c", 'log=$1; shift; exec "$@" >>"$log" 2>&1', "sh", str(machine.console)]
-    # A session and a parent of its own: no signal to whoever runs the lab reaches the host.
-    # /tmp on the disk, as on a real host.
+    # setsid detaches the host, so that signals to the caller do not reach it. The environment variable keeps /tmp on
+    # disk, as on a real host.
     run(["setsid", "--fork", *logged, *argv], env={**os.environ, "SYSTEMD_NSPAWN_TMPFS_TMP": "0"})
 
 
 def cut(machines: Sequence[Machine]) -> None:
-    """Cut the power of all these hosts in the same instant, and wait until nothing of them runs."""
+    """Cut the power to the given hosts simultaneously, and wait until all their processes are gone."""
     inits = [pid for pid in (machine.pid for machine in machines) if pid]
     for pid in inits:
         _kill(pid)
@@ -133,9 +133,9 @@ def cut(machines: Sequence[Machine]) -> None:
 
 
 def end(groups: Sequence[Path]) -> None:
-    """SIGKILL every process in the groups and remove them, until neither is left; raises LabError.
+    """Kill every process in the given cgroups and remove the cgroups. Raises LabError on timeout.
 
-    A host that is being started may still be entering its groups: it fails at the first that is gone.
+    A host that is starting may still be joining its cgroups. Its start fails at the first cgroup that has been removed.
     """
     deadline = time.monotonic() + END_SECONDS
     while True:
@@ -144,16 +144,16 @@ def end(groups: Sequence[Path]) -> None:
             _kill(pid)
         for group in groups:
             _remove_group(group)
-        left = [str(path) for path in groups if path.is_dir()]
-        if not left:
+        remaining = [str(path) for path in groups if path.is_dir()]
+        if not remaining:
             return
         if time.monotonic() > deadline:
-            raise LabError(f"{', '.join(left)} cannot be removed; processes {sorted(pids)}")
+            raise LabError(f"cannot remove the cgroups {', '.join(remaining)}; remaining processes: {sorted(pids)}")
         time.sleep(0.02)
 
 
 def forget(root: Path, machine: str) -> None:
-    """Remove what nspawn leaves behind of a host that was killed."""
+    """Remove the runtime state that systemd-nspawn leaves when a host is killed."""
     state = Path("/run/systemd/nspawn")
     with suppress(OSError):
         (state / "propagate" / machine).rmdir()
@@ -163,7 +163,7 @@ def forget(root: Path, machine: str) -> None:
 
 
 def unmount_below(folder: Path) -> None:
-    """Unmount everything below a folder, the innermost first."""
+    """Unmount every file system under a directory, innermost first."""
     for _ in range(5):
         points = [_unescaped(line.split()[1]) for line in Path("/proc/mounts").read_text().splitlines()]
         mounted = [point for point in points if Path(point).is_relative_to(folder)]
@@ -172,22 +172,22 @@ def unmount_below(folder: Path) -> None:
         for point in sorted(mounted, key=len, reverse=True):
             if run(["umount", point], check=False).returncode != 0:
                 run(["umount", "--lazy", point], check=False)
-    raise LabError(f"something below {folder} stays mounted")
+    raise LabError(f"cannot unmount all file systems under {folder}")
 
 
 def _make_group(group: Path) -> None:
     group.mkdir(exist_ok=True)
     for setting in ("cpuset.cpus", "cpuset.mems"):
-        above, here = group.parent / setting, group / setting
-        if above.exists() and here.exists() and not here.read_text().strip():
-            here.write_text(above.read_text())
+        parent_file, child_file = group.parent / setting, group / setting
+        if parent_file.exists() and child_file.exists() and not child_file.read_text().strip():
+            child_file.write_text(parent_file.read_text())
 
 
 def _remove_group(group: Path) -> None:
-    """Remove a control group and those below it, as far as they are empty."""
-    for folder, _, _ in os.walk(group, topdown=False):
+    """Remove a cgroup and its descendants, skipping any that are not empty."""
+    for directory, _, _ in os.walk(group, topdown=False):
         with suppress(OSError):
-            os.rmdir(folder)
+            os.rmdir(directory)
 
 
 def _kill(pid: int) -> None:

@@ -1,4 +1,7 @@
-"""The network of a lab: a namespace with a bridge in it. The bridge's own address is the operator's side."""
+"""Manage a lab's network: a namespace with a bridge that connects the hosts.
+
+The namespace acts as the operator's machine, and uses the bridge's own address.
+"""
 
 import os
 import signal
@@ -19,7 +22,7 @@ DROP_SSH = (
     *("177 0 0 14", "72 0 0 16", f"21 0 1 {SSH_PORT}"),  # to this port?
     *("6 0 0 2", "6 0 0 4294967295"),  # drop it, or let it pass
 )
-"""A classic BPF program over the frames that the bridge sends to a host."""
+"""A classic BPF program that drops the ssh packets that the bridge sends to a host."""
 
 _ANSWERS = """
 import socket, sys, time
@@ -27,40 +30,40 @@ end = time.monotonic() + float(sys.argv[1])
 for address in sys.argv[2:]:
     while True:
         try:
-            with socket.create_connection((address, 22), 0.5) as one:
-                one.settimeout(2)
-                if one.recv(4) == b"SSH-":
+            with socket.create_connection((address, 22), 0.5) as connection:
+                connection.settimeout(2)
+                if connection.recv(4) == b"SSH-":
                     break
         except OSError:
             pass
         if time.monotonic() > end:
-            sys.exit(f"{address} does not answer on its ssh port")
+            sys.exit(f"{address} does not respond on its ssh port")
         time.sleep(0.05)
 """
 
 
 def namespace(name: str) -> str:
-    """The network namespace of a lab."""
+    """Return the name of a lab's network namespace."""
     return f"rq-{name}"
 
 
 def path_of(name: str) -> Path:
-    """The file that holds a lab's namespace."""
+    """Return the path of a lab's network namespace under /run/netns."""
     return Path("/run/netns") / namespace(name)
 
 
 def enter(name: str, argv: Sequence[str | Path]) -> list[str]:
-    """The command that runs ``argv`` on the operator's side of the bridge."""
+    """Return the command line that runs ``argv`` in a lab's network namespace."""
     return ["nsenter", f"--net={path_of(name)}", *(str(word) for word in argv)]
 
 
 def inside(name: str) -> bool:
-    """Whether this process is on the operator's side of the bridge already."""
+    """Return whether this process is in the lab's network namespace."""
     return path_of(name).exists() and os.path.samefile(path_of(name), "/proc/self/ns/net")
 
 
 def set_up(name: str) -> None:
-    """Make the namespace and its bridge, if they are not there."""
+    """Create a lab's network namespace and bridge if they do not exist."""
     if not path_of(name).exists():
         run(["ip", "netns", "add", namespace(name)])
     if run(enter(name, ["ip", "link", "show", BRIDGE]), check=False).returncode == 0:
@@ -72,25 +75,25 @@ def set_up(name: str) -> None:
 
 
 def tear_down(name: str) -> None:
-    """End whatever still runs on the operator's side, and remove the namespace with all that is in it."""
+    """Kill the processes that remain in a lab's network namespace, and delete the namespace."""
     if not path_of(name).exists():
         return
-    for word in run(["ip", "netns", "pids", namespace(name)], check=False).stdout.split():
-        if int(word) != os.getpid():
+    for pid in run(["ip", "netns", "pids", namespace(name)], check=False).stdout.split():
+        if int(pid) != os.getpid():
             with suppress(ProcessLookupError):
-                os.kill(int(word), signal.SIGKILL)
+                os.kill(int(pid), signal.SIGKILL)
     run(["ip", "netns", "delete", namespace(name)], check=False)
     path_of(name).unlink(missing_ok=True)
 
 
 def drop_interface(name: str, machine: str) -> None:
-    """Remove the interface that a killed host leaves on the bridge: the host could not boot again beside it."""
+    """Delete the interface that a killed host leaves on the bridge, because it would block the host's next boot."""
     if path_of(name).exists():
         run(enter(name, ["ip", "link", "delete", f"vb-{machine}"]), check=False)
 
 
 def block_ssh(name: str, machine: str) -> None:
-    """Drop, silently, every packet to a host's ssh port, until :func:`unblock_ssh` or the host's next boot."""
+    """Silently drop all packets to a host's ssh port until :func:`unblock_ssh` is called or the host reboots."""
     unblock_ssh(name, machine)
     run(enter(name, ["tc", "qdisc", "add", "dev", f"vb-{machine}", "clsact"]))
     program = f"{len(DROP_SSH)},{','.join(DROP_SSH)}"
@@ -106,24 +109,24 @@ def block_ssh(name: str, machine: str) -> None:
 
 
 def unblock_ssh(name: str, machine: str) -> None:
-    """Let packets to a host's ssh port pass again."""
+    """Stop dropping packets to a host's ssh port."""
     run(enter(name, ["tc", "qdisc", "delete", "dev", f"vb-{machine}", "clsact"]), check=False)
 
 
 def isolate(name: str, machines: Iterable[str], on: bool) -> None:
-    """Keep hosts from each other, while the operator reaches them all; until it is lifted or they boot."""
+    """Block or unblock traffic between hosts. The operator can still reach them, and a reboot clears the block."""
     for machine in machines:
         port = ["dev", f"vb-{machine}", "type", "bridge_slave", "isolated", "on" if on else "off"]
         run(enter(name, ["ip", "link", "set", *port]))
 
 
 def wait_for_sshd(name: str, addresses: Iterable[str], seconds: float) -> None:
-    """Wait until sshd greets at each address; raises LabError."""
-    began = time.monotonic()
-    done = run(
+    """Wait until sshd sends its banner at each address. Raises LabError on timeout."""
+    started = time.monotonic()
+    result = run(
         enter(name, [sys.executable, "-I", "-c", _ANSWERS, str(seconds), *addresses]),
         check=False,
         seconds=seconds + 10,
     )
-    if done.returncode != 0:
-        raise LabError(f"{done.stderr.strip()} ({time.monotonic() - began:.0f} s)")
+    if result.returncode != 0:
+        raise LabError(f"{result.stderr.strip()} ({time.monotonic() - started:.0f} s)")

@@ -1,4 +1,4 @@
-"""Node objects and leases of the size that kubelets register."""
+"""Generate Kubernetes Node and Lease objects of a realistic size."""
 
 import hashlib
 from datetime import UTC, datetime
@@ -7,7 +7,7 @@ from typing import Any
 from lab import kubernetes
 
 IMAGES = 50
-"""The most that a kubelet reports by default."""
+"""The maximum number of images that a kubelet reports by default."""
 CONDITIONS = ("NetworkUnavailable", "MemoryPressure", "DiskPressure", "PIDPressure", "Ready")
 
 

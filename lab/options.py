@@ -1,4 +1,4 @@
-"""How a lab is laid out: what `up` was asked for, kept in the lab's folder."""
+"""The options that a lab was created with, which are stored in its directory."""
 
 import dataclasses
 import json
@@ -15,23 +15,31 @@ from lab.rootfs import ENGINES, cache
 NAME = re.compile(r"(?!rootfs)[a-z][a-z0-9-]{0,23}")
 JUMP = "jump"
 CONTROL = "cp1"
-"""The host with the control plane, where that has one of its own."""
+"""The name of the dedicated control-plane host, in labs that have one."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Options:
-    """What a lab is made of.
+    """The configuration of a lab.
 
-    ``user`` runs etcd; ``wal_dir`` is ETCD_WAL_DIR, empty for none; ``data_mount`` makes /var/lib/etcd a file system
-    of its own; ``jump`` adds a host that alone is let in by the others; hosts in ``no_python`` have no Python, those in
-    ``minimal_python`` only the package python3-minimal;
-    ``events`` adds etcd-events; ``quota`` is in bytes. ``kubeadm``: etcd and the control plane are static pods, as kubeadm of the
-    version ``kubernetes`` makes them; ``control_host`` adds a host with the control plane alone, made by kubeadm as well, where
-    etcd is a unit on others. ``crictl`` puts that program on the hosts, which else have containerd's ctr alone.
-    ``engine``: that runs etcd in a container, as Kubespray's ``etcd_deployment_type: docker`` did.
-    ``no_etcdutl``: etcd's image has none, as Kubernetes' images of 3.5. ``ups``: the hosts have nut, or apcupsd.
-    ``clocks``: they have chrony, and libfaketime to set one of them wrong (all share one kernel).
-    ``kubespray``: the tag whose own roles install etcd, etcd-events and kubelet, below a control plane that kubeadm makes.
+    - ``user``: the user that runs etcd.
+    - ``wal_dir``: the value of ETCD_WAL_DIR, or an empty string to leave it unset.
+    - ``data_mount``: mount /var/lib/etcd as a separate file system.
+    - ``jump``: add a jump host, and accept ssh logins only through it.
+    - ``no_python``: the hosts without Python.
+    - ``minimal_python``: the hosts with only the python3-minimal package.
+    - ``events``: add the etcd-events cluster.
+    - ``kubeadm``: use kubeadm to run etcd and the control plane as static pods.
+    - ``kubernetes``: the Kubernetes version.
+    - ``kubespray``: the Kubespray tag whose roles install etcd, etcd-events and kubelet. kubeadm adds the control
+      plane.
+    - ``control_host``: add a kubeadm control-plane host, while etcd runs under systemd on the other hosts.
+    - ``crictl``: install crictl. Otherwise, the hosts have only containerd's ctr.
+    - ``engine``: the container engine that runs etcd, as with Kubespray's ``etcd_deployment_type: docker``.
+    - ``no_etcdutl``: leave etcdutl out of the etcd image, as Kubernetes' etcd 3.5 images do.
+    - ``ups``: the UPS daemon to install, "nut" or "apcupsd".
+    - ``clocks``: install chrony and libfaketime. The hosts share a kernel, so clock skew has to be faked.
+    - ``quota``: etcd's backend quota in bytes.
     """
 
     hosts: int = 3
@@ -56,88 +64,99 @@ class Options:
     etcd_dir: str = ""
 
     def checked(self) -> "Options":
-        """The same, with ``etcd_dir`` and ``kubernetes`` filled in; raises LabError for what cannot be built."""
+        """Return a copy with ``etcd_dir`` and ``kubernetes`` filled in. Raises LabError for invalid options."""
         names = [f"node{n + 1}" for n in range(self.hosts)]
         if self.hosts not in (1, 3, 5):
-            raise LabError(f"a lab has 1, 3 or 5 hosts, not {self.hosts}")
+            raise LabError(f"a lab must have 1, 3 or 5 hosts, not {self.hosts}")
         if unknown := [name for name in (*self.no_python, *self.minimal_python) if name not in names]:
-            raise LabError(f"this lab has no host {unknown[0]} to be without Python")
+            raise LabError(f"unknown host {unknown[0]} in --no-python or --minimal-python")
         if self.user not in ("root", "etcd"):
-            raise LabError(f"the hosts have no user {self.user} to run etcd as", "root or etcd")
+            raise LabError(f"cannot run etcd as user {self.user}", "use `--user root` or `--user etcd`")
         if self.kubeadm and (self.user != "root" or self.wal_dir or self.data_mount or self.events):
-            raise LabError("kubeadm has a layout of its own", "leave out the other options of etcd's layout")
-        others = self.kubeadm, self.control_host, self.engine, self.jump, self.wal_dir, self.no_python
-        if self.kubespray and (any(others) or self.user != "root"):
-            raise LabError("Kubespray has a layout of its own", "leave out the other options of etcd's layout")
+            raise LabError(
+                "--kubeadm does not support a custom etcd layout", "omit --user, --wal-dir, --data-mount and --events"
+            )
+        conflicting = self.kubeadm, self.control_host, self.engine, self.jump, self.wal_dir, self.no_python
+        if self.kubespray and (any(conflicting) or self.user != "root"):
+            raise LabError(
+                "--kubespray does not support a custom host layout",
+                "omit --kubeadm, --control-host, --engine, --jump, --wal-dir, --no-python and --user",
+            )
         if self.control_host and (self.kubeadm or self.jump):
             raise LabError(
-                "the control plane runs beside etcd, or on a host of its own", "--kubeadm, or --control-host"
+                "--control-host cannot be combined with --kubeadm or --jump", "omit one of the conflicting options"
             )
         if self.engine and (self.engine not in ENGINES or self.kubeadm or self.user != "root" or self.events):
             raise LabError(
-                f"no etcd runs in a container of {self.engine} on such hosts",
-                f"{' or '.join(ENGINES)}, without --kubeadm, --user and --events",
+                f"cannot run etcd in a {self.engine} container with these options",
+                f"use {' or '.join(ENGINES)}, and omit --kubeadm, --user and --events",
             )
         if self.kubernetes and self.kubernetes not in kubernetes.VERSIONS:
-            raise LabError(f"Kubernetes {self.kubernetes} was never tried", " or ".join(kubernetes.VERSIONS))
+            raise LabError(
+                f"Kubernetes {self.kubernetes} is not a tested version", f"use {' or '.join(kubernetes.VERSIONS)}"
+            )
         if self.wal_dir and not self.wal_dir.startswith("/"):
             raise LabError(f"--wal-dir must be absolute, not {self.wal_dir}")
-        named = self.etcd_dir
-        if not named and self.kubernetes != kubernetes.NEWEST:  # etcd 3.5 does not start under the newest
-            named = os.environ.get("REQUORUM_TEST_ETCD_DIR", "")
-        paired = kubernetes.ETCD[self.kubernetes or kubernetes.VERSION]
-        folder = Path(named or etcds.folder_of(paired if self.has_kubelet else etcds.NEWEST))
-        for program in ("etcd", "etcdctl", "etcdutl"):
-            if not os.access(folder / program, os.X_OK):
+        override = self.etcd_dir
+        if not override and self.kubernetes != kubernetes.NEWEST:  # the newest Kubernetes cannot start etcd 3.5
+            override = os.environ.get("REQUORUM_TEST_ETCD_DIR", "")
+        paired_version = kubernetes.ETCD[self.kubernetes or kubernetes.VERSION]
+        directory = Path(override or etcds.folder_of(paired_version if self.has_kubelet else etcds.NEWEST))
+        for binary in ("etcd", "etcdctl", "etcdutl"):
+            if not os.access(directory / binary, os.X_OK):
                 raise LabError(
-                    f"{folder} has no {program} to run",
-                    "./dev etcd fetches one; --etcd-dir or REQUORUM_TEST_ETCD_DIR names another folder",
+                    f"{directory} has no executable named {binary}",
+                    "run `./dev etcd` to fetch etcd, or select another directory with --etcd-dir or "
+                    "REQUORUM_TEST_ETCD_DIR",
                 )
         return dataclasses.replace(
             self,
-            etcd_dir=str(folder.resolve()),
+            etcd_dir=str(directory.resolve()),
             events=self.events or bool(self.kubespray),
-            kubernetes=self.kubernetes or self._default_kubernetes(folder),
+            kubernetes=self.kubernetes or self._default_kubernetes(directory),
         )
 
     def _default_kubernetes(self, etcd_dir: Path) -> str:
-        """Return a version that fits. kubeadm 1.31 passes flags that etcd deprecated in 3.6, and Kubespray has dropped 1.31."""
+        """Return a Kubernetes version that is compatible with the other options.
+
+        kubeadm 1.31 passes flags that etcd deprecated in 3.6, and Kubespray no longer supports 1.31.
+        """
         newer_etcd = self.kubeadm and not etcds.version_in(etcd_dir).startswith(("3.4.", "3.5."))
         return kubernetes.RECENT if newer_etcd or self.kubespray else kubernetes.VERSION
 
     @property
     def has_kubelet(self) -> bool:
-        """Whether any host has one."""
+        """Whether any host runs a real kubelet."""
         return self.kubeadm or self.control_host or bool(self.kubespray)
 
     @property
     def containerd_2(self) -> bool:
-        """Whether the hosts have that in the place of Debian's 1.6."""
+        """Whether the hosts use containerd 2 instead of Debian's containerd 1.6."""
         return self.kubernetes == kubernetes.NEWEST
 
     def save(self, path: Path) -> None:
-        """Write the options down."""
+        """Write the options to a JSON file."""
         path.write_text(json.dumps(dataclasses.asdict(self), indent=1) + "\n")
 
 
 def load(path: Path) -> Options:
-    """Read options that were written down."""
+    """Read the options from a file written by :meth:`Options.save`."""
     fields = json.loads(path.read_text())
     return Options(**{**fields, **{name: tuple(fields.get(name, ())) for name in ("no_python", "minimal_python")}})
 
 
 def folder_of(name: str) -> Path:
-    """Where a lab keeps everything: below ``REQUORUM_LAB_DIR``, or in the user's cache."""
+    """Return a lab's directory, which is under ``REQUORUM_LAB_DIR`` if set, and in the user's cache otherwise."""
     if not NAME.fullmatch(name):
-        raise LabError(f"{name!r} is no name for a lab", "lower-case letters, digits and dashes, 24 at most")
+        raise LabError(f"invalid lab name {name!r}", "use up to 24 lowercase letters, digits and hyphens")
     return (Path(os.environ.get("REQUORUM_LAB_DIR") or cache()) / name).absolute()
 
 
 def subnet_of(name: str) -> str:
-    """The first three numbers of a lab's addresses."""
+    """Return the first three octets of a lab's IP addresses."""
     return f"10.88.{zlib.crc32(name.encode()) % 254 + 1}"
 
 
 def machine_of(name: str, host: str) -> str:
-    """A host's name as a machine: its own among all labs, and short enough to name a network interface."""
+    """Return a host's nspawn machine name, which differs between labs and fits in a network interface name."""
     return f"{host}-{zlib.crc32(name.encode()) & 0xFFFF:04x}"

@@ -1,4 +1,4 @@
-"""The images of the control plane, made on the spot, and unpacked once: a layer that the disks of all hosts are laid over."""
+"""Build the control-plane images, and unpack them into a cached overlay layer that all lab hosts share."""
 
 import os
 import sys
@@ -9,7 +9,7 @@ from lab.options import Options
 from lab.programs import run
 
 ETCD_ARCHIVE = "/var/lib/lab-images/etcd.tar"
-"""Where a host has etcd's image once more, as an archive."""
+"""The path on each host of a spare copy of the etcd image, stored as an archive."""
 SECONDS = 600.0
 IMPORT = f"""
 containerd >/tmp/containerd.log 2>&1 & it=$!
@@ -20,60 +20,71 @@ kill $it; wait $it; true
 
 
 def etcd_version(options: Options) -> str:
-    """The version of the lab's etcd."""
+    """Return the lab's etcd version."""
     return etcds.version_in(Path(options.etcd_dir))
 
 
 def names(options: Options) -> dict[str, str]:
-    """The full name of each image that kubeadm wants, by its short one; etcd's in the version of the lab."""
+    """Return the full name of each image that kubeadm needs, keyed by short name. etcd's tag is the lab's version."""
     program = kubernetes.binaries(options.kubernetes) / "kubeadm"
-    wanted = run([program, "config", "images", "list", "--kubernetes-version", f"v{options.kubernetes}"]).stdout.split()
-    short = {name.rpartition(":")[0].rpartition("/")[2]: name for name in wanted}
-    return {**short, "etcd": f"{short['etcd'].rpartition(':')[0]}:{etcd_version(options)}-0"}
+    full_names = run(
+        [program, "config", "images", "list", "--kubernetes-version", f"v{options.kubernetes}"]
+    ).stdout.split()
+    by_short_name = {name.rpartition(":")[0].rpartition("/")[2]: name for name in full_names}
+    return {**by_short_name, "etcd": f"{by_short_name['etcd'].rpartition(':')[0]}:{etcd_version(options)}-0"}
 
 
 def layer(options: Options) -> Path:
-    """The layer for a lab; makes it if it is not there yet. Safe when two processes ask at once."""
-    programs = kubernetes.binaries(options.kubernetes)
+    """Return the overlay layer with the unpacked images, building it if needed. Safe to call concurrently."""
+    bin_dir = kubernetes.binaries(options.kubernetes)
     lower = rootfs.built(rootfs.KUBELET)
-    recipe = (programs.name, lower.name, options.etcd_dir, str(options.no_etcdutl), *names(options).values(), IMPORT)
-    return rootfs.kept("images", recipe, lambda folder: _unpack(folder, lower, options))
+    recipe = (bin_dir.name, lower.name, options.etcd_dir, str(options.no_etcdutl), *names(options).values(), IMPORT)
+    return rootfs.kept("images", recipe, lambda directory: _unpack(directory, lower, options))
 
 
-def _unpack(folder: Path, lower: Path, options: Options) -> None:
-    """Have containerd itself unpack them, in a host that lives for that alone; whoever calls holds the lock."""
-    print(f"unpacking the control plane's images in {folder}, once", file=sys.stderr)
-    with rootfs.workplace(folder) as work:
-        upper, root, done = work / "upper", work / "root", work / "done"
-        for part in (upper / "tmp/images", work / "work", root, done / "var/lib/lab-images"):
+def _unpack(directory: Path, lower: Path, options: Options) -> None:
+    """Unpack the images by running containerd in a temporary container. The caller must hold the cache lock."""
+    print(f"unpacking the control-plane images and caching them in {directory}", file=sys.stderr)
+    with rootfs.workplace(directory) as work:
+        upper, root, output_dir = work / "upper", work / "root", work / "done"
+        for part in (upper / "tmp/images", work / "work", root, output_dir / "var/lib/lab-images"):
             part.mkdir(parents=True)
         _write(upper / "tmp/images", options)
         layers = f"lowerdir={lower},upperdir={upper},workdir={work / 'work'}"
         run(["mount", "-t", "overlay", "-o", layers, "requorum-lab-images", root])
         try:
-            alone = ["--quiet", "--register=no", "--keep-unit", "--settings=no", "--resolv-conf=off", "--timezone=off"]
+            nspawn_flags = [
+                "--quiet",
+                "--register=no",
+                "--keep-unit",
+                "--settings=no",
+                "--resolv-conf=off",
+                "--timezone=off",
+            ]
             run(
-                ["systemd-nspawn", *alone, "--capability=all", f"--directory={root}", "sh", "-c", IMPORT],
+                ["systemd-nspawn", *nspawn_flags, "--capability=all", f"--directory={root}", "sh", "-c", IMPORT],
                 seconds=SECONDS,
                 env={**os.environ, "SYSTEMD_NSPAWN_TMPFS_TMP": "0"},
             )
         finally:
             run(["umount", root])
-        (upper / "var/lib/containerd").rename(done / "var/lib/containerd")
-        (upper / "tmp/images/etcd.tar").rename(done / ETCD_ARCHIVE.lstrip("/"))
-        done.rename(folder)
+        (upper / "var/lib/containerd").rename(output_dir / "var/lib/containerd")
+        (upper / "tmp/images/etcd.tar").rename(output_dir / ETCD_ARCHIVE.lstrip("/"))
+        output_dir.rename(directory)
 
 
-def _write(folder: Path, options: Options) -> None:
-    """Write every image that kubeadm asks for: it waits long for each that it cannot pull. What is no program of the control
-    plane only sleeps."""
-    built, etcd = kubernetes.binaries(options.kubernetes), Path(options.etcd_dir)
-    for short, name in names(options).items():
-        if short == "etcd":
+def _write(directory: Path, options: Options) -> None:
+    """Write an archive of every image that kubeadm needs, because a failed pull causes a long delay.
+
+    Images other than etcd and the control-plane components are stubs that only sleep.
+    """
+    bin_dir, etcd = kubernetes.binaries(options.kubernetes), Path(options.etcd_dir)
+    for short_name, name in names(options).items():
+        if short_name == "etcd":
             tools = ("etcd", "etcdctl", *([] if options.no_etcdutl else ["etcdutl"]))
-            programs, command = {f"/usr/local/bin/{tool}": etcd / tool for tool in tools}, ["etcd"]
-        elif (built / short).exists():
-            programs, command = {f"/usr/local/bin/{short}": built / short}, [short]
+            binaries, command = {f"/usr/local/bin/{tool}": etcd / tool for tool in tools}, ["etcd"]
+        elif (bin_dir / short_name).exists():
+            binaries, command = {f"/usr/local/bin/{short_name}": bin_dir / short_name}, [short_name]
         else:
-            programs, command = {"/bin/sleep": Path("/bin/sleep")}, ["/bin/sleep", "infinity"]
-        images.write(folder / f"{short}.tar", name, programs, command)
+            binaries, command = {"/bin/sleep": Path("/bin/sleep")}, ["/bin/sleep", "infinity"]
+        images.write(directory / f"{short_name}.tar", name, binaries, command)

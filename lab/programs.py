@@ -1,4 +1,4 @@
-"""Runs programs: argument lists only, stdin closed, every run bounded, one error that says what to type again."""
+"""Run commands with a timeout, no shell and no stdin. Errors include the command line, so it can be rerun."""
 
 import os
 import shlex
@@ -11,7 +11,7 @@ SECONDS = 60.0
 
 
 class LabError(Exception):
-    """The lab could not do what it was asked; ``hint`` says what helps, and may be empty."""
+    """A lab operation failed. ``hint`` suggests a fix, and may be empty."""
 
     def __init__(self, message: str, hint: str = "") -> None:
         super().__init__(message)
@@ -26,11 +26,11 @@ def run(
     env: Mapping[str, str] | None = None,
     cwd: Path | None = None,
 ) -> "subprocess.CompletedProcess[str]":
-    """Run a program to its end; raises LabError when it is missing, takes too long or, with ``check``, fails."""
-    words = [str(word) for word in argv]
+    """Run a command to completion. Raises LabError if it is missing, times out, or fails while ``check`` is set."""
+    args = [str(word) for word in argv]
     try:
-        done = subprocess.run(
-            words,
+        result = subprocess.run(
+            args,
             check=False,
             capture_output=True,
             text=True,
@@ -41,16 +41,18 @@ def run(
             stdin=subprocess.DEVNULL,
         )
     except FileNotFoundError as err:
-        raise LabError(f"this machine has no program {words[0]}") from err
+        raise LabError(f"command not found: {args[0]}") from err
     except subprocess.TimeoutExpired as err:
-        raise LabError(f"took longer than {seconds:.0f} s: {shlex.join(words)}") from err
-    if check and done.returncode != 0:
-        complaint = (done.stderr or done.stdout).strip()
-        raise LabError(f"exit code {done.returncode}: {shlex.join(words)}\n{complaint}".rstrip())
-    return done
+        raise LabError(f"command timed out after {seconds:.0f} s: {shlex.join(args)}") from err
+    if check and result.returncode != 0:
+        output = (result.stderr or result.stdout).strip()
+        raise LabError(f"command exited with code {result.returncode}: {shlex.join(args)}\n{output}".rstrip())
+    return result
 
 
 def path_of_operator() -> str:
-    """The PATH of an operator without Ansible: the one among the tests' programs takes a second or two of every command."""
-    own = str(Path(sys.executable).parent)
-    return os.pathsep.join(folder for folder in os.environ.get("PATH", os.defpath).split(os.pathsep) if folder != own)
+    """Return PATH without the virtual environment, whose Ansible would add a second or two to every requorum command."""
+    venv_bin = str(Path(sys.executable).parent)
+    return os.pathsep.join(
+        directory for directory in os.environ.get("PATH", os.defpath).split(os.pathsep) if directory != venv_bin
+    )

@@ -1,4 +1,4 @@
-"""Prometheus' own judge of metrics and rules, out of Debian's package."""
+"""Fetch promtool, which validates Prometheus metrics and rules, from Debian's package."""
 
 from pathlib import Path
 
@@ -7,11 +7,11 @@ from requorum.rehearsal import debian
 
 
 def fetched() -> Path:
-    """The program, in the cache."""
+    """Return the path of promtool, downloading it if needed."""
     return rootfs.kept("promtool", (rootfs.RELEASE,), _fetch) / "promtool"
 
 
-def _fetch(folder: Path) -> None:
-    with rootfs.workplace(folder) as work:
+def _fetch(directory: Path) -> None:
+    with rootfs.workplace(directory) as work:
         debian.unpack(work, rootfs.RELEASE, ["prometheus"], work / "unpacked")
-        (work / "unpacked/usr/bin").rename(folder)
+        (work / "unpacked/usr/bin").rename(directory)

@@ -1,4 +1,4 @@
-"""The oldest Python that hosts may have, and the PyPy that Kubespray installs on Flatcar, from conda-forge."""
+"""Fetch Python 3.8, the oldest version supported on hosts, and the PyPy that Kubespray installs on Flatcar."""
 
 from pathlib import Path
 
@@ -6,10 +6,10 @@ from lab import conda
 
 
 def fetched() -> Path:
-    """Return the interpreter, and download it first if needed."""
+    """Return the path of Python 3.8, downloading it from conda-forge if needed."""
     return conda.python("3.8")
 
 
 def pypy() -> Path:
-    """Return PyPy's interpreter, and download it first if needed."""
+    """Return the path of PyPy, downloading it from conda-forge if needed."""
     return conda.environment("pypy", "pypy3.9=7.3.9") / "bin/pypy3"

@@ -1,8 +1,8 @@
-"""Kubespray's own roles, played against a lab's hosts: etcd with etcd-events, and kubelet.
+"""Run Kubespray's roles for etcd, etcd-events and kubelet against a lab's hosts.
 
-Kubespray is cloned once into the user's cache, with the Ansible that it asks for. Its roles for packages, the container engine
-and the control plane need the internet or a kernel of their own, and are not played: the hosts come with containerd, and the lab
-calls kubeadm itself.
+Kubespray is cloned into the user's cache, together with the Ansible version that it requires. Its roles for packages,
+the container engine and the control plane are skipped, because they need internet access or a dedicated kernel.
+Instead, the hosts come with containerd, and the lab runs kubeadm itself.
 """
 
 import hashlib
@@ -20,41 +20,41 @@ from lab.programs import LabError, run
 from lab.rootfs import BUILD_SECONDS, kept, workplace
 
 TAGS = {"v2.31.0": "3.6.16", "v2.28.1": "3.5.30"}
-"""Those that were tried, each with an etcd of the minor version that it installs."""
+"""The tested Kubespray tags, each mapped to an etcd release of the minor version that it installs."""
 KNOWN_KUBERNETES = {"v2.28.1": "1.32.8"}
-"""What a tag is told that is older than the lab's Kubernetes: its tables fail on a version that they lack."""
+"""The ``kube_version`` to pass to Kubespray tags that predate the lab's Kubernetes and fail on unknown versions."""
 REPOSITORY = "https://github.com/kubernetes-sigs/kubespray"
-"""``REQUORUM_KUBESPRAY_REPOSITORY`` names another, such as a clone on this machine."""
+"""The default Kubespray repository. ``REQUORUM_KUBESPRAY_REPOSITORY`` overrides it, for example with a local clone."""
 PACKAGES = ("openssl", "ca-certificates", "rsync")
-"""What the roles call on the hosts."""
+"""The Debian packages that Kubespray's roles need on the hosts."""
 RELEASES = "/var/cache/releases"
-"""Where etcd lies on the hosts, as if it had been downloaded: Kubespray's own place is in /tmp, which Debian empties at boot."""
+"""The download directory on the hosts, preloaded with etcd. Kubespray's default is in /tmp, which is wiped at boot."""
 ETCD = ("cluster.yml", "--tags", "etcd", "--skip-tags", "preinstall")
-"""What an operator types to play the etcd role."""
+"""The ``ansible-playbook`` arguments that run Kubespray's etcd role."""
 
 
 def checkout(tag: str) -> Path:
-    """The tree of a tag, with its Ansible in ``.venv``; fetches both if they are not there yet."""
-    return kept(f"kubespray-{tag}", (tag,), lambda folder: _fetch(tag, folder))
+    """Return the checkout of a Kubespray tag, with Ansible installed in its ``.venv``. Fetch both if needed."""
+    return kept(f"kubespray-{tag}", (tag,), lambda directory: _fetch(tag, directory))
 
 
-def _fetch(tag: str, folder: Path) -> None:
-    print(f"fetching Kubespray {tag} and its Ansible into {folder}, once", file=sys.stderr)
+def _fetch(tag: str, directory: Path) -> None:
+    print(f"fetching Kubespray {tag} and Ansible, and caching them in {directory}", file=sys.stderr)
     repository = os.environ.get("REQUORUM_KUBESPRAY_REPOSITORY", REPOSITORY)
-    with workplace(folder) as work:
+    with workplace(directory) as work:
         tree = work / "tree"
         try:
             run(["git", "clone", "--quiet", "--depth=1", f"--branch={tag}", repository, tree], seconds=BUILD_SECONDS)
         except LabError as err:
-            raise LabError(str(err), "REQUORUM_KUBESPRAY_REPOSITORY may name a clone on this machine") from err
+            raise LabError(str(err), "set REQUORUM_KUBESPRAY_REPOSITORY to use a local clone") from err
         run([sys.executable, "-m", "venv", tree / ".venv"], seconds=BUILD_SECONDS)
         install = ["-m", "pip", "install", "--no-compile", "-r", "requirements.txt"]
         run([tree / ".venv/bin/python", *install], cwd=tree, seconds=BUILD_SECONDS)
-        tree.rename(folder)
+        tree.rename(directory)
 
 
 def write(layer: Path, inventory: Path, options: Options) -> None:
-    """Write etcd's release into the layer that all hosts share, and the variables of the roles into the inventory."""
+    """Write the etcd release to the hosts' shared overlay layer, and Kubespray's variables to the inventory."""
     version = podimages.etcd_version(options)
     unpacked = shutil.copytree(options.etcd_dir, layer / RELEASES.lstrip("/") / f"etcd-v{version}-linux-amd64")
     archive = unpacked.with_name(f"etcd-{version}-linux-amd64.tar.gz")
@@ -78,7 +78,7 @@ def write(layer: Path, inventory: Path, options: Options) -> None:
 
 
 def installation(tag: str) -> str:
-    """A playbook: of what ``cluster.yml`` does up to kubelet, all that can be done here."""
+    """Return a playbook with the parts of ``cluster.yml`` that work in the lab, up to the installation of kubelet."""
     tree = checkout(tag)
 
     def tasks_of(role: str, tasks: str = "main") -> dict[str, object]:
@@ -87,20 +87,20 @@ def installation(tag: str) -> str:
     def everywhere(*tasks: object) -> dict[str, object]:
         return {"hosts": "etcd", "roles": ["kubespray_defaults"], "tasks": tasks}
 
-    both = {"etcd_cluster_setup": True, "etcd_events_cluster_setup": True}
+    cluster_vars = {"etcd_cluster_setup": True, "etcd_events_cluster_setup": True}
     plays = [
         everywhere(
             tasks_of("network_facts"),
             tasks_of("kubernetes/preinstall", "0050-create_directories"),
         ),
-        {"import_playbook": str(tree / "playbooks/install_etcd.yml"), "vars": both},
+        {"import_playbook": str(tree / "playbooks/install_etcd.yml"), "vars": cluster_vars},
         everywhere(tasks_of("kubernetes/node", "facts"), tasks_of("kubernetes/node", "kubelet")),
     ]
     return json.dumps(plays, indent=1) + "\n"
 
 
 def play(lab: str, inventory: Path, tag: str, words: Sequence[str | Path], task_seconds: int) -> str:
-    """``ansible-playbook`` in Kubespray's folder, on the operator's side; returns what it printed, raises LabError."""
+    """Run ``ansible-playbook`` from a Kubespray checkout against a lab, and return its output or raise LabError."""
     tree, scratch = checkout(tag), inventory.with_name("ansible")
     argv = [tree / ".venv/bin/python", "-m", "ansible", "playbook", "-i", inventory / "hosts.yaml", *words]
     argv.append("--skip-tags=download")
@@ -112,9 +112,10 @@ def play(lab: str, inventory: Path, tag: str, words: Sequence[str | Path], task_
         "ANSIBLE_HOME": str(scratch),
         "ANSIBLE_CACHE_PLUGIN_CONNECTION": str(scratch / "facts"),
         "ANSIBLE_SSH_CONTROL_PATH_DIR": str(scratch),
-        "ANSIBLE_SSH_ARGS": "-o ControlMaster=auto -o ControlPersist=5s",  # Kubespray's would outlive the lab
+        # With Kubespray's setting, ssh master connections would outlive the lab.
+        "ANSIBLE_SSH_ARGS": "-o ControlMaster=auto -o ControlPersist=5s",
     }
-    done = run(network.enter(lab, argv), check=False, seconds=BUILD_SECONDS, env=env, cwd=tree)
-    if done.returncode:
-        raise LabError(f"Kubespray failed:\n{done.stdout.partition('PLAY RECAP')[0][-4000:]}{done.stderr[-1000:]}")
-    return done.stdout
+    result = run(network.enter(lab, argv), check=False, seconds=BUILD_SECONDS, env=env, cwd=tree)
+    if result.returncode:
+        raise LabError(f"Kubespray failed:\n{result.stdout.partition('PLAY RECAP')[0][-4000:]}{result.stderr[-1000:]}")
+    return result.stdout

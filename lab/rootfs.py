@@ -1,4 +1,4 @@
-"""The root file system that all hosts share read-only: Debian bookworm, built once into the user's cache."""
+"""Build and cache the Debian bookworm root file system that all lab hosts share read-only."""
 
 import fcntl
 import hashlib
@@ -22,10 +22,10 @@ NEEDED = {
     "mkfs.btrfs": "btrfs-progs",
     "ip": "iproute2",
 }
-"""Programs that the lab runs on this machine, and the Debian package that has each."""
+"""The programs that the lab needs on this machine, mapped to their Debian packages."""
 
 FOR_TESTS = {"groff": "groff-base", "umoci": "umoci", "fish": "fish", "zsh": "zsh", "lsof": "lsof"}
-"""The same for programs that only tests run."""
+"""The programs that only the tests need, mapped to their Debian packages."""
 
 RELEASE = "bookworm"
 PACKAGES = (
@@ -33,9 +33,9 @@ PACKAGES = (
     *("sudo", "mount", "util-linux"),
 )
 KUBELET = ("containerd", "runc", "iptables", "conntrack", "ethtool", "socat", "kmod", "containernetworking-plugins")
-"""What hosts with a kubelet have besides."""
+"""The extra packages for hosts that run a kubelet."""
 ENGINES = {"podman": ("podman", "crun", "netavark"), "docker": ("docker.io", "iptables")}
-"""What hosts have besides whose etcd runs in a container."""
+"""The extra packages for hosts that run etcd in a container, by container engine."""
 UPS = {"nut": ("nut-server", "nut-client"), "apcupsd": ("apcupsd",)}
 CLOCKS = ("chrony", "libfaketime")
 LEFT_OUT = ("/usr/share/doc/*", "/usr/share/man/*", "/usr/share/locale/*", "/usr/share/info/*")
@@ -43,7 +43,7 @@ SLEEPERS = (
     *("apt-daily.timer", "apt-daily-upgrade.timer", "dpkg-db-backup.timer", "e2scrub_all.timer", "fstrim.timer"),
     *("e2scrub_reap.service", "getty@tty1.service", "console-getty.service", "systemd-logind.service"),
 )
-"""Units of Debian that have nothing to do on these hosts."""
+"""Debian's default systemd units that lab hosts do not need."""
 HOOKS = (
     'chroot "$1" useradd --system --home-dir /var/lib/etcd --no-create-home --shell /usr/sbin/nologin etcd',
     'chroot "$1" useradd --create-home --shell /bin/bash admin',
@@ -52,31 +52,31 @@ HOOKS = (
     'rm -f "$1"/etc/ssh/ssh_host_*_key* "$1"/var/cache/apt/*.bin',
     f'chroot "$1" systemctl mask {" ".join(SLEEPERS)}',
 )
-"""What is done to the fresh file system: the users, no keys that hosts would share, nothing that wakes by itself."""
+"""The mmdebstrap hooks. They create users, mask unneeded units, and delete ssh keys that the hosts must not share."""
 BUILD_SECONDS = 1800.0
 
 
 def cache() -> Path:
-    """The lab's folder in the user's cache."""
+    """Return the lab's directory in the user's cache."""
     return Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache") / "requorum" / "lab"
 
 
 def install_programs(needed: Mapping[str, str] = NEEDED) -> None:
-    """Install the Debian packages of the programs that are run on this machine, if any is missing."""
+    """Install the Debian package of each required program that is missing on this machine."""
     if all(map(shutil.which, needed)):
         return
-    with locked("apt"):  # apt fails, instead of waiting, when two tests ask at once
+    with locked("apt"):  # apt fails instead of waiting if two tests run it at once
         missing = sorted({package for program, package in needed.items() if not shutil.which(program)})
         if missing:
             print(f"installing {' '.join(missing)}", file=sys.stderr)
             env = {**os.environ, "DEBIAN_FRONTEND": "noninteractive"}
-            for words in (["update"], ["install", "-y", "--no-install-recommends", *missing]):
-                run(["apt-get", "-qq", *words], seconds=BUILD_SECONDS, env=env)
+            for args in (["update"], ["install", "-y", "--no-install-recommends", *missing]):
+                run(["apt-get", "-qq", *args], seconds=BUILD_SECONDS, env=env)
 
 
 @contextmanager
 def locked(name: str) -> Iterator[None]:
-    """Hold a lock in the cache directory against other processes."""
+    """Hold an exclusive interprocess lock in the cache directory."""
     cache().mkdir(parents=True, exist_ok=True)
     with (cache() / f"{name}.lock").open("w") as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)
@@ -84,26 +84,28 @@ def locked(name: str) -> Iterator[None]:
 
 
 def built(more: Sequence[str] = ()) -> Path:
-    """The folder of the root file system, with some packages ``more``; builds it if it is not there yet. Safe when two
-    processes ask at once."""
+    """Return the root file system with ``extra_packages`` installed, building it if needed. Safe to call concurrently."""
     packages = (*PACKAGES, *more)
-    return kept("rootfs", (RELEASE, *packages, *LEFT_OUT, *HOOKS), lambda folder: _build(folder, packages))
+    return kept("rootfs", (RELEASE, *packages, *LEFT_OUT, *HOOKS), lambda directory: _build(directory, packages))
 
 
 def kept(name: str, recipe: Sequence[str], build: Callable[[Path], None]) -> Path:
-    """A folder of the cache, built by its recipe if it is not there yet; one build at a time."""
-    folder = cache() / f"{name}-{hashlib.sha256(chr(10).join(recipe).encode()).hexdigest()[:12]}"
-    if folder.is_dir():
-        return folder
+    """Return a cached directory, calling ``build`` under a lock to create it if it is missing.
+
+    ``recipe`` is hashed into the directory name, so any change to it triggers a rebuild.
+    """
+    directory = cache() / f"{name}-{hashlib.sha256(chr(10).join(recipe).encode()).hexdigest()[:12]}"
+    if directory.is_dir():
+        return directory
     with locked(name):
-        if not folder.is_dir():
-            build(folder)
-    return folder
+        if not directory.is_dir():
+            build(directory)
+    return directory
 
 
 @contextmanager
 def workplace(folder: Path) -> Iterator[Path]:
-    """A folder beside ``folder`` to build it in; what is left of it is removed, of a crash before as well."""
+    """Yield an empty build directory next to ``directory``, replacing any left by a crash, and remove it afterward."""
     work = folder.with_name(folder.name + ".new")
     subprocess.run(["rm", "-rf", work], check=False, stdin=subprocess.DEVNULL)
     work.mkdir(parents=True)
@@ -113,10 +115,13 @@ def workplace(folder: Path) -> Iterator[Path]:
         subprocess.run(["rm", "-rf", work], check=False, stdin=subprocess.DEVNULL)
 
 
-def _build(folder: Path, packages: Sequence[str]) -> None:
-    """Build beside ``folder`` and rename; whoever calls holds the lock, so what lies there is left of a crash."""
-    print(f"building the hosts' root file system in {folder}, once (about a minute)", file=sys.stderr)
-    work = folder.with_name(folder.name + ".new")
+def _build(directory: Path, packages: Sequence[str]) -> None:
+    """Build the root file system in a temporary directory, then rename it to ``directory``.
+
+    The caller must hold the cache lock, so an existing temporary directory can only be left over from a crash.
+    """
+    print(f"building the hosts' root file system and caching it in {directory} (takes about a minute)", file=sys.stderr)
+    work = directory.with_name(directory.name + ".new")
     shutil.rmtree(work, ignore_errors=True)
     try:
         run(
@@ -130,6 +135,6 @@ def _build(folder: Path, packages: Sequence[str]) -> None:
             seconds=BUILD_SECONDS,
         )
         os.chmod(work, 0o755)  # noqa: S103 - the root of a file system
-        work.rename(folder)
+        work.rename(directory)
     finally:
         subprocess.run(["rm", "-rf", work], check=False, stdin=subprocess.DEVNULL)

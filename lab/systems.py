@@ -1,4 +1,4 @@
-"""Clean systems to install on: a release of Debian with nothing of ours, entered without a network."""
+"""Minimal Debian systems for testing offline installation."""
 
 import contextlib
 from collections.abc import Iterator, Sequence
@@ -18,31 +18,31 @@ exec env -i HOME=/root PATH=/usr/sbin:/usr/bin:/sbin:/bin chroot "$root" "$@"
 
 @dataclass(frozen=True, slots=True)
 class System:
-    """A root file system, in which some folders of this machine are ``shared`` under their own paths."""
+    """A root file system to chroot into. The ``shared`` directories are bind-mounted at their original paths."""
 
     root: Path
     shared: Sequence[Path]
 
     def argv(self, *words: object, network: Path | None = None) -> list[str]:
-        """The command that runs ``words`` in it: with no network, or in a lab's."""
-        way = ["nsenter", f"--net={network}", "unshare"] if network else ["unshare", "--net"]
+        """Return the command line that runs ``args`` in the chroot, either offline or in the namespace ``network``."""
+        prefix = ["nsenter", f"--net={network}", "unshare"] if network else ["unshare", "--net"]
         shared = " ".join(map(str, self.shared))
-        return [*way, "--mount", "sh", "-ec", _ENTER, "sh", str(self.root), shared, *map(str, words)]
+        return [*prefix, "--mount", "sh", "-ec", _ENTER, "sh", str(self.root), shared, *map(str, words)]
 
     def run(self, *words: object, network: Path | None = None) -> str:
-        """Run it, and return its output; raises LabError."""
+        """Run a command in the chroot and return its stdout. Raises LabError on failure."""
         return run(self.argv(*words, network=network), seconds=600).stdout
 
 
 @contextlib.contextmanager
 def clean(release: str, packages: Sequence[str], folder: Path, shared: Sequence[Path]) -> Iterator[System]:
-    """A copy of its own of the least Debian with an ssh client and some packages."""
+    """Yield a temporary copy of a minimal Debian system with an ssh client and ``packages`` installed."""
 
-    def build(kept: Path) -> None:
-        with rootfs.workplace(kept) as work:
-            words = ["--quiet", "--variant=essential", f"--include={','.join(['openssh-client', *packages])}", release]
-            run(["mmdebstrap", *words, work, debian.archive_address()], seconds=rootfs.BUILD_SECONDS)
-            work.rename(kept)
+    def build(target: Path) -> None:
+        with rootfs.workplace(target) as work:
+            args = ["--quiet", "--variant=essential", f"--include={','.join(['openssh-client', *packages])}", release]
+            run(["mmdebstrap", *args, work, debian.archive_address()], seconds=rootfs.BUILD_SECONDS)
+            work.rename(target)
 
     rootfs.install_programs()
     run(["cp", "-a", rootfs.kept(f"system-{release}", packages, build), folder], seconds=600)

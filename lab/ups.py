@@ -1,4 +1,4 @@
-"""A host with a UPS: Debian's NUT with its dummy driver, apcupsd's hooks, and this checkout's requorum with ``contrib/ups``."""
+"""Simulate a UPS on a lab host to test ``contrib/ups``, using NUT's dummy driver or apcupsd's hooks."""
 
 import importlib.metadata
 import shutil
@@ -13,7 +13,7 @@ from lab.programs import LabError
 
 HOOK = "/usr/share/requorum/ups/requorum-ups"
 PROGRAM = "/home/admin/.local/bin/requorum"
-"""Where pipx puts it: in no daemon's PATH."""
+"""The path at which pipx installs requorum. It is not on any daemon's PATH."""
 NUT = {
     "nut.conf": "MODE=standalone\n",
     "ups.conf": "pollinterval = 1\n[ups]\ndriver = dummy-ups\nport = status.dev\nmode = dummy-loop\n",
@@ -24,22 +24,24 @@ NUT = {
 
 
 def install(lab: Lab, name: str, cluster: str) -> None:
-    """Make a host the operator's machine, too."""
+    """Install this checkout's requorum, the inventory, the ssh keys and the UPS hooks on a lab host."""
     root = lab.host(name).root
     if not (root / f"usr/bin/python3.{sys.version_info.minor}").exists():
-        raise LabError("the hosts' Python is of another version than this one", "run ./dev with Python 3.11")
+        raise LabError(
+            "the lab hosts have a different Python version from this interpreter", "run `./dev` with Python 3.11"
+        )
     shutil.copytree(ROOT / "src", root / "opt/requorum")
-    for needed in tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["dependencies"]:
-        _copy(Requirement(needed), root / "opt/requorum")
+    for requirement in tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["dependencies"]:
+        _copy(Requirement(requirement), root / "opt/requorum")
     program = root / PROGRAM.lstrip("/")
     program.parent.mkdir(parents=True)
     program.write_text('#!/bin/sh\nPYTHONPATH=/opt/requorum exec python3 -m requorum "$@"\n')
     program.chmod(0o755)
-    inside = root / lab.folder.relative_to("/")
-    for folder in ("keys", "inventory"):
-        shutil.copytree(lab.folder / folder, inside / folder)
+    lab_dir_on_host = root / lab.folder.relative_to("/")
+    for directory in ("keys", "inventory"):
+        shutil.copytree(lab.folder / directory, lab_dir_on_host / directory)
     for path in filter(Path.is_file, lab.folder.iterdir()):
-        shutil.copy(path, inside)
+        shutil.copy(path, lab_dir_on_host)
     shutil.copytree(ROOT / "contrib", root / "usr/share/requorum")
     (root / "etc/default/requorum").write_text(
         f"REQUORUM={PROGRAM}\nINVENTORY={lab.inventory}/hosts.yaml\nCLUSTER={cluster}\nWITHIN=180\n"
@@ -53,25 +55,25 @@ def enable_handover(lab: Lab, name: str) -> None:
     lab.ssh(name, f"systemctl link {HOOK}.service && systemctl enable --now {HOOK}.path")
 
 
-def _copy(needed: Requirement, folder: Path) -> None:
-    if needed.marker and not needed.marker.evaluate({"extra": ""}):
+def _copy(requirement: Requirement, directory: Path) -> None:
+    if requirement.marker and not requirement.marker.evaluate({"extra": ""}):
         return
-    installed = importlib.metadata.distribution(needed.name)
+    installed = importlib.metadata.distribution(requirement.name)
     for file in installed.files or ():
         if ".." not in file.parts and Path(file.locate()).is_file():
-            (folder / file).parent.mkdir(parents=True, exist_ok=True)
-            shutil.copy2(file.locate(), folder / file)
-    for more in installed.requires or ():
-        _copy(Requirement(more), folder)
+            (directory / file).parent.mkdir(parents=True, exist_ok=True)
+            shutil.copy2(file.locate(), directory / file)
+    for dependency in installed.requires or ():
+        _copy(Requirement(dependency), directory)
 
 
 def report(lab: Lab, name: str, status: str) -> None:
-    """Have the UPS say OL (on line), OB (on battery), or OB LB (and that is low)."""
+    """Set the simulated UPS status: OL (on line), OB (on battery) or OB LB (on battery, battery low)."""
     (lab.host(name).root / "etc/nut/status.dev").write_text(f"ups.status: {status}\nTIMER 1\n")
 
 
 def start_nut(lab: Lab, name: str) -> None:
-    """Start the driver, upsd and upsmon."""
+    """Configure NUT on a host, and start its driver, upsd and upsmon."""
     for file, text in NUT.items():
         (lab.host(name).root / "etc/nut" / file).write_text(text)
     report(lab, name, "OL")

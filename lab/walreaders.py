@@ -1,4 +1,7 @@
-"""etcd's own WAL reader of each minor version, as a program: ``lab/walreader`` built with etcd's ``wal`` package."""
+"""Build ``lab/walreader``, a reference WAL reader, against the ``wal`` package of each etcd minor version.
+
+The Go sources are part of the cache key, so any edit to them triggers a rebuild.
+"""
 
 import os
 import sys
@@ -16,33 +19,35 @@ MODULES = {
     "3.6": (SERVER, "v3.6.16"),
     "3.7": (SERVER, "v3.7.3"),
 }
-"""By minor version: the module that has the package, and its version. 3.4's module was never released under a version that
-a Go command accepts: what is named is the commit of 3.4.13."""
+"""The Go module and version that provide the ``wal`` package, by etcd minor version.
+
+etcd 3.4 has no release tag that Go accepts, so its pseudo-version refers to the commit of 3.4.13.
+"""
 
 
 def program_of(minor: str) -> Path:
-    """The program for a minor version; builds them all if they are not there yet. Safe when two processes ask at once."""
+    """Return the WAL reader for an etcd minor version, building all readers if needed. Safe to call concurrently."""
     recipe = [*(f"{module}@{version}" for module, version in MODULES.values())]
     recipe += [path.read_text() for path in sorted(SOURCE.glob("*.go"))]
     return kept("walreaders", recipe, _build) / minor
 
 
-def _build(folder: Path) -> None:
-    print("building etcd's WAL readers, once (some minutes)", file=sys.stderr)
-    with workplace(folder) as work:
+def _build(directory: Path) -> None:
+    print("building etcd's WAL readers (takes a few minutes; the result is cached)", file=sys.stderr)
+    with workplace(directory) as work:
         go, env = golang.environment(work)
         env["GOFLAGS"] = "-mod=mod -buildvcs=false"
-        made = work / "made"
-        made.mkdir()
+        output_dir = work / "made"
+        output_dir.mkdir()
         for minor, (path, version) in MODULES.items():
             module = work / minor
             module.mkdir()
             for name in ("main.go", f"reader_{minor}.go"):
                 (module / name).write_bytes((SOURCE / name).read_bytes())
-            for words in (
+            for args in (
                 ["mod", "init", "requorum.invalid/walreader"],
                 ["get", f"{path}@{version}"],
-                ["build", "-trimpath", "-o", os.fspath(made / minor), "."],
+                ["build", "-trimpath", "-o", os.fspath(output_dir / minor), "."],
             ):
-                run([go, "-C", module, *words], seconds=BUILD_SECONDS, env=env)
-        made.rename(folder)
+                run([go, "-C", module, *args], seconds=BUILD_SECONDS, env=env)
+        output_dir.rename(directory)
