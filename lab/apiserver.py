@@ -7,7 +7,6 @@ import select
 import ssl
 import subprocess
 import threading
-import time
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
@@ -15,6 +14,7 @@ from typing import Any
 
 from lab import certificates, kubernetes
 from lab.programs import LabError
+from requorum.polling import attempts
 from requorum.rehearsal import cluster
 
 START_SECONDS = 300.0
@@ -68,13 +68,13 @@ class ApiServer:
         argv = [str(self.binaries / "kube-apiserver"), *(f"--{name}={value}" for name, value in flags.items())]
         with log.open("ab") as output:
             self._process = subprocess.Popen(argv, stdin=subprocess.DEVNULL, stdout=output, stderr=output)
-        deadline = time.monotonic() + START_SECONDS
-        while self._process.poll() is None and time.monotonic() < deadline:
+        for _ in attempts(START_SECONDS, 0.2):
+            if self._process.poll() is not None:
+                break
             with suppress(LabError):
                 self.request("GET", "/readyz")
                 self.request("GET", "/api/v1/namespaces/kube-node-lease")
                 return
-            time.sleep(0.2)
         raise LabError(f"kube-apiserver did not start: {log.read_text()[-600:]}")
 
     def stop(self) -> None:

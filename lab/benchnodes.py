@@ -12,7 +12,6 @@ import tempfile
 import threading
 import time
 from collections.abc import Callable
-from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from pathlib import Path
 from typing import Any
@@ -21,7 +20,7 @@ from lab import apiserver, benchmemory, benchpower, nodeobjects
 from lab.apiserver import LEASES, NODES, ApiServer
 from lab.programs import LabError, path_of_operator, run
 from requorum.evidence.model import SHUTDOWN, STARTUP
-from requorum.hosts.parallel import parallel_map
+from requorum.hosts.parallel import in_background, parallel_map
 
 CLIENTS = 8
 POLL_SECONDS = 0.1
@@ -76,13 +75,12 @@ class _Command:
         log = self._server.folder / f"{self._name}.log"
         started = time.monotonic()
         with (
-            ThreadPoolExecutor(1) as pool,
             log.open("w") as output,
             subprocess.Popen(
                 argv, env=_env(self._server), stdin=subprocess.DEVNULL, stdout=output, stderr=output
             ) as child,
+            in_background(background) as task,
         ):
-            task = pool.submit(background)
             try:
                 peaks = self._watch(child)
             finally:

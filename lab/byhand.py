@@ -18,7 +18,6 @@ from lab.lab import Lab
 SERVICES = ("kubelet", "kube-scheduler", "kube-controller-manager", "kube-apiserver")
 STOPPED = ("kube-apiserver", "kube-controller-manager", "kube-scheduler", "kubelet", "etcd")
 DATA, ASIDE = "/var/lib/etcd", "/var/lib/etcd.bak"
-PHASES = ("stop", "survey", "set aside", "ship", "restore", "start", "services")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -1,10 +1,10 @@
 """Generate an etcd CA and the member, admin and node certificates that Kubespray issues to each host."""
 
 from collections.abc import Mapping, Sequence
-from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 from lab.programs import run
+from requorum.hosts.parallel import parallel_map
 
 KINDS = ("member", "admin", "node")
 DAYS = "3650"
@@ -27,10 +27,8 @@ def make(folder: Path, hosts: Mapping[str, Sequence[str]]) -> None:
     )
     all_names = sorted({name for names in hosts.values() for name in names} | {"localhost", "127.0.0.1"})
     alt_names = ",".join(f"{'IP' if name[0].isdigit() else 'DNS'}:{name}" for name in all_names)
-    with ThreadPoolExecutor(4) as pool:
-        jobs = [pool.submit(_sign, folder, kind, host, alt_names) for host in hosts for kind in KINDS]
-        for job in jobs:
-            job.result()
+    jobs = [(kind, host) for host in hosts for kind in KINDS]
+    parallel_map(lambda job: _sign(folder, *job, alt_names), jobs, limit=4)
     for path in folder.glob("*-key.pem"):
         path.chmod(0o600)
 

@@ -6,9 +6,7 @@ import re
 import shlex
 import shutil
 import subprocess
-import time
-from collections.abc import Mapping, Sequence
-from concurrent.futures import ThreadPoolExecutor
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
@@ -19,6 +17,8 @@ from lab.host import IMAGES, ROOTFS, SHARED, Host, hosts_of
 from lab.kubespray import CERTIFICATES, MAIN, Cluster
 from lab.options import CONTROL, JUMP, Options
 from lab.programs import LabError, run
+from requorum.hosts.parallel import parallel_map
+from requorum.polling import attempts
 
 ROOT = Path(__file__).resolve().parent.parent
 BOOT_SECONDS = 60.0
@@ -177,18 +177,17 @@ class Lab:
 
     def wait_api(self) -> None:
         """Wait until every API server is ready. Raises LabError on timeout."""
-        deadline = time.monotonic() + API_SECONDS
-        for host in self.api_hosts:
-            while True:
-                try:
-                    self.kubectl("get", "--raw=/readyz", "--request-timeout=5s", host=host)
-                    break
-                except LabError as err:
-                    if time.monotonic() > deadline:
-                        raise LabError(
-                            f"the API server on {host} is not ready after {API_SECONDS:.0f} s: {err}"
-                        ) from err
-                    time.sleep(0.5)
+        pending = self.api_hosts
+        for _ in attempts(API_SECONDS, 0.5):
+            try:
+                while pending:
+                    self.kubectl("get", "--raw=/readyz", "--request-timeout=5s", host=pending[0])
+                    del pending[0]
+            except LabError as err:
+                failure = err
+            else:
+                return
+        raise LabError(f"the API server on {pending[0]} is not ready after {API_SECONDS:.0f} s: {failure}") from failure
 
     def cut(self, *names: str) -> None:
         """Cut the power to the named hosts simultaneously. The default is all etcd hosts."""
@@ -203,8 +202,7 @@ class Lab:
         network.wait_for_sshd(self.name, [host.address for host in hosts], BOOT_SECONDS)
         if self.options.jump and not self.host(JUMP).pid:
             return
-        with ThreadPoolExecutor(len(hosts)) as pool:
-            list(pool.map(lambda host: self._wait_login(host.name), hosts))
+        parallel_map(self._wait_login, [host.name for host in hosts])
 
     def block(self, name: str) -> None:
         """Drop packets to a host's ssh port. The host keeps running, and etcd traffic is unaffected."""
@@ -268,28 +266,27 @@ class Lab:
 
     def wait_healthy(self, seconds: float = HEALTHY_SECONDS) -> None:
         """Wait until every member can commit a proposal. Raises LabError on timeout."""
-        deadline = time.monotonic() + seconds
-        for cluster in disk.clusters(self.options):
-            while not all((healthy := self.healthy(cluster)).values()):
-                if time.monotonic() > deadline:
-                    unhealthy = ", ".join(name for name, good in healthy.items() if not good)
-                    raise LabError(f"{cluster.unit} on {unhealthy} is not healthy after {seconds:.0f} s")
-                time.sleep(0.2)
+        pending = list(disk.clusters(self.options))
+        for _ in attempts(seconds, 0.2):
+            while all((health := self.healthy(pending[0])).values()):
+                del pending[0]
+                if not pending:
+                    return
+        unhealthy = ", ".join(name for name, healthy in health.items() if not healthy)
+        raise LabError(f"{pending[0].unit} on {unhealthy} is not healthy after {seconds:.0f} s")
 
     def _named(self, names: Sequence[str]) -> list[Host]:
         return [self.host(name) for name in names] or self.hosts
 
     def _wait_login(self, name: str) -> None:
-        deadline = time.monotonic() + LOGIN_SECONDS
-        while True:
+        for _ in attempts(LOGIN_SECONDS, 0.2):
             try:
                 self.ssh(name, "true", timeout=15)
-            except LabError:
-                if time.monotonic() > deadline:
-                    raise
-                time.sleep(0.2)
+            except LabError as err:
+                failure = err
             else:
                 return
+        raise failure
 
     def _lay_out(self, layers: Mapping[str, Path]) -> None:
         """Populate the lab directory and the hosts' disks."""
@@ -298,22 +295,17 @@ class Lab:
             (self.folder / name).symlink_to(layer)
         keys, machines = self.folder / "keys", self.machines
         identities = [host.place for host in machines]
-        with ThreadPoolExecutor(3) as pool:
-            jobs = [
-                pool.submit(
-                    certificates.make,
-                    self.pki,
-                    {
-                        host.name: tuple(filter(None, (host.name, host.etcd_name, host.address)))
-                        for host in machines
-                        if host.name != JUMP
-                    },
-                ),
-                pool.submit(access.make_keys, keys, [identity.name for identity in identities]),
-                pool.submit(disk.write_shared, self.folder / SHARED, self.options),
-            ]
-            for job in jobs:
-                job.result()
+        alt_names = {
+            host.name: tuple(filter(None, (host.name, host.etcd_name, host.address)))
+            for host in machines
+            if host.name != JUMP
+        }
+        jobs: list[Callable[[], None]] = [
+            lambda: certificates.make(self.pki, alt_names),
+            lambda: access.make_keys(keys, [host.name for host in machines]),
+            lambda: disk.write_shared(self.folder / SHARED, self.options),
+        ]
+        parallel_map(lambda job: job(), jobs)
         access.write(self.folder, keys, identities, self.options)
         if self.options.kubespray:
             roles.write(self.folder / SHARED, self.inventory, self.options)
@@ -356,8 +348,7 @@ class Lab:
         """Run ``kubeadm init`` on the first host, then ``kubeadm join`` on the others in parallel."""
         first, *others = hosts
         self.ssh(first.name, kubeadm.INIT, timeout=KUBEADM_SECONDS)
-        with ThreadPoolExecutor(max(len(others), 1)) as pool:
-            list(pool.map(lambda host: self.ssh(host.name, kubeadm.JOIN, timeout=KUBEADM_SECONDS), others))
+        parallel_map(lambda host: self.ssh(host.name, kubeadm.JOIN, timeout=KUBEADM_SECONDS), others)
         shutil.copy(first.root / kubeadm.ADMIN.lstrip("/"), self.kubeconfig)
 
     def _last_words(self) -> str:

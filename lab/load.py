@@ -23,6 +23,7 @@ from typing import Any, TextIO
 from lab import network
 from lab.lab import Lab
 from lab.programs import LabError
+from requorum.polling import attempts
 from requorum.rehearsal import audit as auditor
 from requorum.rehearsal.audit import Audit
 from requorum.rehearsal.gateway import NoAnswer
@@ -109,11 +110,11 @@ def start(
 
 def wait_for(out: Path, acknowledged: int, seconds: float) -> None:
     """Wait until at least ``acknowledged`` writes have been acknowledged. Raises LabError on timeout."""
-    deadline = time.monotonic() + seconds
-    while (count := sum(operation.acknowledged for operation in _whole_lines(out))) < acknowledged:
-        if time.monotonic() > deadline:
-            raise LabError(f"only {count} of {acknowledged} writes were acknowledged in {seconds:.0f} s")
-        time.sleep(TICK_SECONDS)
+    for _ in attempts(seconds, TICK_SECONDS):
+        count = sum(operation.acknowledged for operation in _whole_lines(out))
+        if count >= acknowledged:
+            return
+    raise LabError(f"only {count} of {acknowledged} writes were acknowledged in {seconds:.0f} s")
 
 
 def stop(child: "subprocess.Popen[bytes]") -> None:

@@ -7,7 +7,6 @@ separate cgroups, all hosts were observed to share one /system.slice.
 import os
 import re
 import signal
-import time
 from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
@@ -15,6 +14,7 @@ from pathlib import Path
 
 from lab import network
 from lab.programs import LabError, run
+from requorum.polling import attempts
 
 DATA_DIR = "var/lib/etcd"
 DATA_BYTES = 4 << 30
@@ -137,8 +137,7 @@ def end(groups: Sequence[Path]) -> None:
 
     A host that is starting may still be joining its cgroups. Its start fails at the first cgroup that has been removed.
     """
-    deadline = time.monotonic() + END_SECONDS
-    while True:
+    for _ in attempts(END_SECONDS, 0.02):
         pids = pids_of(groups) - {os.getpid()}
         for pid in pids:
             _kill(pid)
@@ -147,9 +146,7 @@ def end(groups: Sequence[Path]) -> None:
         remaining = [str(path) for path in groups if path.is_dir()]
         if not remaining:
             return
-        if time.monotonic() > deadline:
-            raise LabError(f"cannot remove the cgroups {', '.join(remaining)}; remaining processes: {sorted(pids)}")
-        time.sleep(0.02)
+    raise LabError(f"cannot remove the cgroups {', '.join(remaining)}; remaining processes: {sorted(pids)}")
 
 
 def forget(root: Path, machine: str) -> None:
