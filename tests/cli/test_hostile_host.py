@@ -42,6 +42,7 @@ for line in sys.stdin.buffer:
         "deep": '{{"id": %d, "ok": ' + '{{"tuple": [' * 5000 + "]}}" * 5000 + "}}",
         "deeper": "[" * 100000,
         "many": '{{"id": %d, "ok": {{"tuple": [' + "[]," * 20000000 + "[]]}}}}",
+        "wrong items": '{{"id": %d, "ok": [{{}}, [], null]}}',
         "other type": '{{"id": %d, "ok": 5}}',
         "another class": '{{"id": %d, "ok": {{"class": "requorum.hosts.ssh.address:Address", "fields": {{"host": "x"}}}}}}',
         "no class": '{{"id": %d, "ok": {{"class": "requorum.cli.main:cli", "fields": {{}}}}}}',
@@ -53,7 +54,7 @@ for line in sys.stdin.buffer:
     say(answer.replace("%d", str(number)) + "\\n")
 """
 
-MODES = ("endless", "deep", "deeper", "many", "other type", "another class", "no class")
+MODES = ("endless", "deep", "deeper", "many", "wrong items", "other type", "another class", "no class")
 ERRORS = ("a file", "half an error", "a program", "no object")
 
 

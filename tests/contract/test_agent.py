@@ -25,7 +25,7 @@ from requorum.etcdfiles.faults import EtcdFileError
 from requorum.etcdfiles.mvcc import verify
 from requorum.evidence.model import DbEvidence
 from requorum.hosts import timeouts
-from requorum.hosts.rpc import bundle, codec
+from requorum.hosts.rpc import bundle, codec, validation
 from requorum.hosts.rpc.client import Channel, Lost
 from requorum.hosts.ssh import client
 from requorum.hosts.system import commands, files, flock, net
@@ -83,7 +83,7 @@ class Agent:
         answer = self.answer()
         if "error" in answer:
             codec.raise_error(answer["error"])
-        return codec.decode(answer["ok"])
+        return validation.decode_result(function, answer["ok"])
 
 
 @pytest.fixture

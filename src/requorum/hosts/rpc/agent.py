@@ -63,19 +63,12 @@ def _one(line: bytes, answers: Any, gate: threading.Lock) -> None:
     try:
         request = json.loads(line)
         number = request["id"]
-        function = _function_named(request["call"])
+        function = codec.resolve(request["call"])
         result = function(*codec.decode(request["args"]), **codec.decode(request["kwargs"]))
-        answer = {"id": number, "ok": codec.encode(result)}
+        answer = {"id": number, "ok": codec.encode_result(result)}
     except BaseException as err:
         answer = {"id": number, "error": codec.encode_error(err)}
     _answer(answers, gate, answer)
-
-
-def _function_named(name: str) -> Any:
-    module, _, function = name.partition(":")
-    if not module.startswith("requorum."):
-        raise codec.WireFault(f"{name} is none of ours")
-    return getattr(importlib.import_module(module), function)
 
 
 def _answer(answers: Any, gate: threading.Lock, answer: Any) -> None:

@@ -57,9 +57,7 @@ class Channel:
         try:
             if "error" in answer:
                 codec.raise_error(answer["error"])
-            value = codec.decode(answer.get("ok"))
-            validation.check(function, value)
-            return value
+            return validation.decode_result(function, answer.get("ok"))
         except codec.WireFault as err:
             raise RequorumError(f"{self.name}: {function.__name__}: {err}") from err
 

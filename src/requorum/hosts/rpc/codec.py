@@ -1,7 +1,8 @@
-"""Values on their way to a host and back, as JSON that names every type it is not sure of.
+"""Encode the arguments, results and errors of remote calls as JSON.
 
-Never pickle: what a host answers must not be able to run anything here. A dataclass is only built when this package
-defines it. Runs on the hosts too: Python 3.8, standard library only.
+Results are untrusted, so they are plain JSON that names no types. The operator's machine decodes each result by the
+function's return annotation. Arguments are trusted and carry type tags, because Python 3.8 on a host cannot evaluate
+modern annotations. This module also runs on the hosts.
 """
 
 from __future__ import annotations
@@ -45,41 +46,44 @@ def encode(value: Any) -> Any:
 
 
 def decode(data: Any) -> Any:
-    """The value out of what :func:`encode` made; raises WireFault for anything else."""
+    """Rebuild a call's arguments from their type tags. This imports any class that a tag names: never use it on results."""
     if not isinstance(data, dict):
-        if isinstance(data, list):
-            raise WireFault("a bare list")
         return data
-    try:
-        return _decode(data)
-    except (KeyError, ValueError, TypeError, AttributeError, ImportError, RecursionError) as err:
-        raise WireFault(str(err)) from err
-
-
-def _decode(data: dict[str, Any]) -> Any:
     if "class" in data:
-        return _class_named(data["class"])(**{name: decode(value) for name, value in data["fields"].items()})
-    (kind, content), *more = data.items()
-    if more:
-        raise WireFault("too many keys")
-    if kind == "dict":
+        return resolve(data["class"])(**{name: decode(value) for name, value in data["fields"].items()})
+    ((tag, content),) = data.items()
+    if tag == "dict":
         return {decode(key): decode(value) for key, value in content}
-    if kind == "bytes":
-        return base64.b64decode(content, validate=True)
-    if kind == "path":
+    if tag == "bytes":
+        return base64.b64decode(content)
+    if tag == "path":
         return Path(content)
-    made = [decode(item) for item in content]
-    return {"list": list, "tuple": tuple, "set": set}[kind](made)
+    return {"list": list, "tuple": tuple, "set": set}[tag](map(decode, content))
 
 
-def _class_named(name: str) -> Any:
-    module, _, qualname = name.partition(":")
+def resolve(name: str) -> Any:
+    """Import a function or class of requorum, given as ``module:name``."""
+    module, _, attribute = name.partition(":")
     if not module.startswith("requorum."):
-        raise WireFault(f"{name} is none of ours")
-    named = getattr(importlib.import_module(module), qualname)
-    if not (isinstance(named, type) and dataclasses.is_dataclass(named) and named.__module__ == module):
-        raise WireFault(f"{name} is no value")
-    return named
+        raise WireFault(f"{name} is not part of requorum")
+    return getattr(importlib.import_module(module), attribute)
+
+
+def encode_result(value: Any) -> Any:
+    """Convert a call's result to plain JSON values. Raises TypeError for an unsupported type."""
+    if value is None or isinstance(value, (int, float, str)):
+        return value
+    if isinstance(value, (list, tuple, set, frozenset)):
+        return [encode_result(item) for item in value]
+    if isinstance(value, dict) and all(isinstance(key, str) for key in value):
+        return {key: encode_result(item) for key, item in value.items()}
+    if isinstance(value, (bytes, bytearray, memoryview)):
+        return base64.b64encode(value).decode()
+    if dataclasses.is_dataclass(value):
+        return {field.name: encode_result(getattr(value, field.name)) for field in dataclasses.fields(value)}
+    if isinstance(value, os.PathLike):
+        return os.fspath(value)
+    raise TypeError(f"cannot return a value of type {type(value).__name__} from a host")
 
 
 def encode_error(err: BaseException) -> dict[str, Any]:

@@ -5,11 +5,8 @@ read, and every value in it has the type that the function promises: what is mad
 """
 
 import functools
-import types
 import typing
-from collections.abc import Callable, Mapping, Sequence
-from dataclasses import fields, is_dataclass
-from pathlib import Path
+from collections.abc import Callable
 from typing import IO, Any
 
 from requorum.hosts.rpc.codec import WireFault
@@ -37,61 +34,17 @@ def read_all(stream: IO[bytes]) -> bytes:
     return raw
 
 
-def check(function: Callable[..., Any], value: Any) -> None:
-    """Raise WireFault unless a value is what a function promises to return."""
-    _check(value, _hints(function).get("return", Any))
+def decode_result(function: Callable[..., Any], data: Any) -> Any:
+    """Decode a host's result as the return type of ``function``. Raises ProtocolError if it does not match."""
+    from requorum import decoding  # importing msgspec at the top would delay the ssh logins
+
+    shape = _return_type(function)
+    try:
+        return decoding.build(data, shape)
+    except decoding.ERRORS as err:
+        raise WireFault(f"invalid response: {str(err)[:200]}") from err
 
 
 @functools.cache
-def _hints(kind: Any) -> dict[str, Any]:
-    return typing.get_type_hints(kind)
-
-
-def _check(value: Any, kind: Any) -> None:
-    origin, args = typing.get_origin(kind), typing.get_args(kind)
-    if kind is Any or isinstance(kind, typing.TypeVar):
-        return
-    if origin in (types.UnionType, typing.Union):
-        _check_any(value, args)
-    elif origin is typing.Literal:
-        _must(value in args, value, kind)
-    elif origin is tuple and args[-1:] != (Ellipsis,):
-        _must(isinstance(value, tuple) and len(value) == len(args), value, kind)
-        for item, its_kind in zip(value, args, strict=True):
-            _check(item, its_kind)
-    elif isinstance(origin, type) and issubclass(origin, Mapping):
-        _must(isinstance(value, dict), value, kind)
-        for name, item in value.items():
-            _check(name, args[0])
-            _check(item, args[1])
-    elif origin is not None:
-        _must(isinstance(value, origin) and not isinstance(value, str), value, kind)
-        for item in value if args else ():
-            _check(item, args[0])
-    else:
-        _check_plain(value, kind)
-
-
-def _check_any(value: Any, kinds: Sequence[Any]) -> None:
-    for kind in kinds:
-        try:
-            _check(value, kind)
-        except WireFault:
-            continue
-        return
-    raise WireFault(f"a {type(value).__name__} was not asked for")
-
-
-def _check_plain(value: Any, kind: Any) -> None:
-    if kind is None:
-        kind = types.NoneType
-    _must(isinstance(value, (int, float) if kind is float else Path if kind is Path else kind), value, kind)
-    if isinstance(kind, type) and is_dataclass(kind):
-        hints = _hints(kind)
-        for field in fields(kind):
-            _check(getattr(value, field.name), hints[field.name])
-
-
-def _must(good: bool, value: Any, kind: Any) -> None:
-    if not good:
-        raise WireFault(f"a {type(value).__name__} in the place of {getattr(kind, '__name__', kind)}")
+def _return_type(function: Callable[..., Any]) -> Any:
+    return typing.get_type_hints(function).get("return", Any)
