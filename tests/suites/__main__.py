@@ -17,7 +17,8 @@ from tests.suites.selection import ETCD, INTEGRATION, QUICK, SOAK
 
 ROOT = Path(__file__).parents[2]
 RUFF = (["ruff", "check", "."], ["ruff", "format", "--check", "."])
-SLOW_LINTERS = (["mypy"], ["lint-imports", "--no-logo"])
+SHELLCHECK = ["shellcheck", *sorted(str(path.relative_to(ROOT)) for path in ROOT.glob("src/**/*.sh"))]
+SLOW_LINTERS = (SHELLCHECK, ["mypy"], ["lint-imports", "--no-logo"])
 PYTEST = [sys.executable, "-m", "pytest"]
 COVERAGE = [sys.executable, "-m", "coverage"]
 PREPARE = [sys.executable, "-m", "lab", "prepare"]
@@ -60,7 +61,7 @@ def main() -> None:
 
 @main.command()
 def lint() -> None:
-    """Run ruff on all code, mypy on source code, and the import contracts."""
+    """Run ruff on all code, shellcheck and mypy on source code, and the import contracts."""
     sys.exit(run(*RUFF, *SLOW_LINTERS))
 
 
@@ -100,7 +101,7 @@ def _quick() -> int:
         finally:
             failed = [linter.args[0] for linter in linters if linter.wait()]
         output.seek(0)
-        click.echo(f"{output.read()}{' and '.join(failed)} failed" if failed else "ruff, mypy and lint-imports passed")
+        click.echo(f"{output.read()}{' and '.join(failed)} failed" if failed else "all linters passed")
     return code or bool(failed)
 
 

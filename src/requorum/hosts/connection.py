@@ -13,6 +13,7 @@ from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import IO, ParamSpec, Protocol, Self, TypeVar
 
+from requorum import shell_scripts
 from requorum.errors import Unreachable
 from requorum.hosts import activity, trace
 from requorum.hosts.credentials import Credentials
@@ -262,8 +263,10 @@ class SshConnection:
             self.control.unlink()  # of a master that died
         trace.command("this machine", argv)
         self._master_tag = secrets.token_hex(8)
-        words = [bundle.BOOT, f"{client.TAG}={tag_of(self._master_tag)}"]
-        command = client.as_root(self._pythons.script(), words, password=bool(self.password))
+        words = [bundle.BOOT, f"{client.TAG}={tag_of(self._master_tag)}", *self._pythons.candidates]
+        command = client.as_root(
+            shell_scripts.load("hosts/scripts/start_agent.sh"), words, password=bool(self.password)
+        )
         return self._start_master(argv, command)
 
     def _start_master(self, argv: list[str], command: str) -> client.Session:

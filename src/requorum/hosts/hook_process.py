@@ -15,11 +15,11 @@ from concurrent.futures import ThreadPoolExecutor, wait
 from dataclasses import dataclass
 from typing import Literal
 
+from requorum import shell_scripts
 from requorum.errors import RequorumError
 from requorum.hosts import trace
 from requorum.hosts.connection import Connection
 from requorum.hosts.credentials import masked
-from requorum.hosts.ssh import client
 from requorum.hosts.system import commands
 
 MAX_OUTPUT = 1 << 16
@@ -27,17 +27,7 @@ MAX_OUTPUT = 1 << 16
 GRACE_SECONDS = 5
 """The time between SIGTERM and SIGKILL."""
 _POLL_SECONDS = 0.05
-_ID = "REQUORUM_HOOK_ID"
 _TIMEOUT_STATUSES = (124, 128 + signal.SIGKILL)
-
-# timeout(1) leads a new process group. It stops watching when the hook itself exits, so the rest is killed here.
-# The session tag is removed because a later run waits for every process that carries one.
-_RUN = f"""unset {client.TAG}; limit=$1; shift
-[ ! -r /etc/kubernetes/admin.conf ] || export KUBECONFIG=/etc/kubernetes/admin.conf
-{{ {_ID}=$0 timeout -k {GRACE_SECONDS} "$limit" "$@" 2>&1 & group=$!; wait $group; status=$?
-kill -s KILL -- -$group; printf '\\n%s' $status; }} 2>/dev/null | tail -c {MAX_OUTPUT}"""
-_KILL = f"""for path in $(grep -lzx "{_ID}=$0" /proc/[0-9]*/environ 2>/dev/null); do
-path=${{path#/proc/}}; kill -s KILL "${{path%/*}}" 2>/dev/null; done; exit 0"""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -114,7 +104,8 @@ def run_on(
 ) -> Ended:
     """Run a hook on a host; raises RequorumError if its outcome is unknown. The host enforces the timeout by itself."""
     token, began = secrets.token_hex(16), time.monotonic()
-    words = ["sh", "-c", _RUN, token, str(seconds), *argv]
+    script = shell_scripts.load("hosts/scripts/run_hook.sh")
+    words = ["sh", "-c", script, token, str(seconds), str(GRACE_SECONDS), str(MAX_OUTPUT), *argv]
     pool = ThreadPoolExecutor(1)
     call = pool.submit(
         host.call, commands.run, words, seconds=seconds + 4 * GRACE_SECONDS, env={"HOME": "/root", **env}, cwd="/"
@@ -149,4 +140,5 @@ def run_on(
 def _kill_on(host: Connection, token: str) -> None:
     """Kill the processes of one hook, which carry its token in their environment."""
     with contextlib.suppress(RequorumError, commands.ProgramError, OSError):
-        host.call(commands.run, ["sh", "-c", _KILL, token], seconds=GRACE_SECONDS)
+        script = shell_scripts.load("hosts/scripts/kill_hook.sh")
+        host.call(commands.run, ["sh", "-c", script, token], seconds=GRACE_SECONDS)

@@ -12,6 +12,7 @@ import requorum
 SENT = (
     "error_codes.py",
     "errors.py",
+    "shell_scripts.py",
     "shellwords.py",
     "polling.py",
     "deployments/__init__.py",
@@ -81,6 +82,9 @@ def _zipped() -> bytes:
                 zipped.writestr(name, source)
                 if compiled := _compiled(path, source):
                     zipped.writestr(f"{name}c", compiled)
+        for package in sorted({Path(pattern).parent for pattern in SENT}):
+            for path in sorted(top.glob(f"{package}/scripts/*.sh")):
+                zipped.writestr(f"requorum/{path.relative_to(top)}", path.read_bytes())
         spec = importlib.util.find_spec("crc32c._crc32c")
         if spec is not None and spec.origin:
             zipped.writestr(LIBRARY, Path(spec.origin).read_bytes())

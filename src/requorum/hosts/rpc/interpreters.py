@@ -7,14 +7,9 @@ may have consumed the input, so the session ends and the next login leaves it ou
 import contextlib
 import json
 import re
-import shlex
 from typing import IO, Any
 
 _USUAL = ("python3", "/usr/bin/python3", "/usr/libexec/platform-python", "/opt/bin/python")
-_START = """[ -d /proc/self/fd ] || {{ echo "a host must run Linux, with /proc mounted" >&2; exit 1; }}
-for p in {}; do command -v "$p" >/dev/null 2>&1 || continue; "$p" -I -X utf8 -u -c "$1"; status=$?
-[ $status = 97 ] || {{ printf '\\n%s exited with status %s\\n' "$p" $status >&2; exit $status; }}; done
-printf '\\n{{"no_python": %s}}\\n' $$; exec env "$2" cat > /dev/null"""
 _EXITED = re.compile(r"(.+) exited with status \d{1,3}")
 _UNSUITABLE = "requorum: "
 _MAX_BANNER_LINES = 50
@@ -24,15 +19,8 @@ class Interpreters:
     """The interpreters that are still worth trying on one host. ``rejection`` says why the first was rejected."""
 
     def __init__(self, configured: str) -> None:
-        self._candidates = [*dict.fromkeys(filter(None, (configured, *_USUAL)))]
+        self.candidates = [*dict.fromkeys(filter(None, (configured, *_USUAL)))]
         self.rejection = ""
-
-    def script(self) -> str:
-        """Return the script that runs the boot code in ``$1``.
-
-        Without a Python it prints its pid and stays open to carry other sessions, with the tag that ``$2`` assigns.
-        """
-        return _START.format(shlex.join(self._candidates))
 
     def note(self, line: str) -> None:
         """Remember the reason if a line of standard error comes from an unsuitable interpreter."""
@@ -43,8 +31,8 @@ class Interpreters:
         """Drop the interpreter that ended a session before the agent started. Return False if something else ended it."""
         lines = [line.strip() for line in stderr.splitlines() if line.strip()]
         for position, line in enumerate(lines):
-            if (match := _EXITED.fullmatch(line)) and match[1] in self._candidates:
-                self._candidates.remove(match[1])
+            if (match := _EXITED.fullmatch(line)) and match[1] in self.candidates:
+                self.candidates.remove(match[1])
                 errors = [text for text in lines[:position] if "error" in text.lower()] or lines[:position]
                 self.rejection = self.rejection or (f"{line} ({errors[-1][:200]})" if errors else line)
                 return True

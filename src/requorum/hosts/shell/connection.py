@@ -14,13 +14,15 @@ import signal
 from collections.abc import Callable, Collection, Sequence
 from pathlib import Path
 from typing import IO, Any, NoReturn, ParamSpec, TypeVar
+from urllib.parse import urlsplit
 
+from requorum import shell_scripts
 from requorum.errors import RequorumError
+from requorum.etcdfiles import ownfiles
 from requorum.hosts import timeouts
 from requorum.hosts.credentials import Credentials
 from requorum.hosts.rpc import codec, validation
 from requorum.hosts.rpc.client import Lost
-from requorum.hosts.shell import member_files as shell_member_files
 from requorum.hosts.shell.root_shells import Overran, RootShells
 from requorum.hosts.ssh import client
 from requorum.hosts.ssh.client import Opener
@@ -43,14 +45,10 @@ from requorum.hosts.system.processes import Holder
 P = ParamSpec("P")
 T = TypeVar("T")
 
-MISSING, EXISTS, DENIED = 44, shell_member_files.EXISTS, 49
+MISSING, EXISTS, DENIED = 44, 45, 49
+"""The exit statuses with which a script reports ENOENT, EEXIST and EACCES."""
 _NOTE = {MISSING: errno.ENOENT, EXISTS: errno.EEXIST, DENIED: errno.EACCES}
-_MUST_EXIST = (
-    '[ -e "$1" ] || { n=$(readlink -m -- "$1"); while [ -n "$n" ] && [ ! -e "$n" ]; do n=${n%/*}; done; '
-    f'[ -d "$n/" ] && [ ! -x "$n/" ] && exit {DENIED}; exit {MISSING}; }}; '
-)
-"""Exits unless ``$1`` exists. ``test -e`` also fails below a directory that may not be searched, which is not absence."""
-MUST_BE_READABLE = _MUST_EXIST + f'[ -r "$1" ] && {{ [ ! -d "$1" ] || [ -x "$1" ]; }} || exit {DENIED}; '
+MUST_BE_READABLE = shell_scripts.load("hosts/shell/scripts/require_readable.sh")
 """Exits with MISSING or DENIED unless the file or directory ``$1`` can be read."""
 
 
@@ -149,11 +147,13 @@ class Shell:
 
     def show_tag_while(self, pid: int) -> None:
         """Keep a process with the current tag alive for as long as ``pid``, so that others see it between two scripts too."""
-        self.do('sh -c "$1" requorum-hold "$2" </dev/null >/dev/null 2>&1 &', _SHOW_TAG, pid)
+        self.do('sh -c "$1" requorum-hold "$2" </dev/null >/dev/null 2>&1 &', _script("keep_tag_visible"), pid)
 
     def _other(self, tag: str, paths: Collection[str]) -> Worker | None:
         """What is at work there over another connection, if it does not end at once."""
-        said = self.do(_OTHERS, tag.partition(":")[0], int(flock.TRY_SECONDS), " ".join(_digests(paths))).strip()
+        said = self.do(
+            _script("find_lock_holder"), tag.partition(":")[0], int(flock.TRY_SECONDS), " ".join(_digests(paths))
+        ).strip()
         if not said:
             return None
         pid, seconds, doing = f"{said} ".split(" ", 2)  # a process that is ending has no command line
@@ -175,18 +175,8 @@ class Shell:
             self._shells.close()
 
 
-# Killing this process ends its connection: it must not let others in while that goes on working.
-_SHOW_TAG = f"""unset {client.TAG}; trap 'kill "$1"; exit' TERM; while [ -e "/proc/$1/fd/0" ]; do sleep 0.2; done"""
-_OTHERS = (
-    "end=$(($(date +%s) + $2)); while :; do found=; "
-    f"for p in $(grep -las {client.TAG}= /proc/[0-9]*/environ); do p=${{p%/*}}; "
-    f"t=$(tr '\\000' '\\n' 2>/dev/null < \"$p/environ\" | sed -n 's/^{client.TAG}=//p'); "
-    'case "$t" in ""|"$1"|"$1":*) ;; *:*) for d in $3; do case "${t#*:}" in *"$d"*) found=$p;; esac; done;; '
-    '*) found=$p;; esac; done; [ "$found" ] || exit 0; '
-    # A process that has ended since the scan says nothing about the others: scan again.
-    '[ "$(date +%s)" -ge "$end" ] && s=$(stat -c %Y "$found" 2>/dev/null) && break; sleep 0.2; done; '
-    'echo "${found#/proc/} $(($(date +%s) - s)) $(tr "\\000" " " < "$found/cmdline")"'
-)
+def _script(name: str) -> str:
+    return shell_scripts.load(f"hosts/shell/scripts/{name}.sh")
 
 
 def _run(
@@ -196,10 +186,8 @@ def _run(
     # Variables may hold secrets, so they travel on standard input: every user of the host can read a command line.
     exports = shlex.join(["export", *(f"{key}={value}" for key, value in env.items())]) if env else ""
     command = ["sh", "-c", 'eval "$(cat)" && exec "$@" </dev/null', "sh", *words] if env else words
-    tagged = f'env -i "{client.TAG}=${client.TAG}" timeout -k 5 "$limit" env "$@"'
-    script = f'cd "$1" || exit 126; limit=$2; shift 2; exec {tagged}' + ("" if env else " </dev/null")
-    given = (cwd or "/", f"{seconds:.1f}", f"PATH={commands.PATH}", *command)
-    status, out, err = host.sh(script, *given, data=os.fsencode(exports), seconds=seconds + 30)
+    arguments = (cwd or "/", f"{seconds:.1f}", "yes" if env else "", f"PATH={commands.PATH}", *command)
+    status, out, err = host.sh(_script("run"), *arguments, data=os.fsencode(exports), seconds=seconds + 30)
     if status == 124:
         raise commands.TimedOut(words, f"did not end within {seconds:.0f} s", err)
     if status in (126, 127):
@@ -212,8 +200,7 @@ def _run(
 
 
 def _which(host: Shell, name: str, folders: Sequence[Any]) -> Path | None:
-    script = 'n=$1; shift; for d in "$@"; do [ -f "$d/$n" ] && [ -x "$d/$n" ] && echo "$d/$n" && exit 0; done; exit 0'
-    path = host.do(script, name, *folders).strip()
+    path = host.do(_script("find_executable"), name, *folders).strip()
     return Path(path) if path else None
 
 
@@ -225,7 +212,7 @@ def _read_file(host: Shell, path: Path) -> bytes:
 
 
 def _read_begin(host: Shell, path: Path, size: int) -> bytes:
-    status, out, err = host.sh(MUST_BE_READABLE + '[ -f "$1" ] || exit 46; exec head -c "$2" -- "$1"', path, size)
+    status, out, err = host.sh(_script("read_head"), path, size)
     if status:
         number = _NOTE.get(status, errno.EINVAL)
         raise OSError(number, os.strerror(number) if status in _NOTE else err or "not a regular file", str(path))
@@ -236,139 +223,81 @@ def _names_in(host: Shell, path: Path) -> list[str]:
     return host.do('[ -d "$1" ] || exit 0; ls -A1 -- "$1"', path).splitlines()
 
 
-_WRITE = (
-    'umask 077; p="${1%/*}/.${1##*/}.part"; cat > "$p" && chmod "$2" "$p" && sync "$p" && mv -f -- "$p" "$1" '
-    '&& sync "${1%/*}"'
-)
-_LIKE = (
-    'p="${1%/*}/.${1##*/}.part"; rm -f -- "$p"; cp -a -- "$2" "$p" && cat > "$p" && sync "$p" && mv -f -- "$p" "$1" '
-    '&& sync "${1%/*}"'
-)
-_CREATE = (
-    'umask 077; p="${1%/*}/.${1##*/}.$$.part"; cat > "$p" && sync "$p"; '
-    'if ln -- "$p" "$1" 2>/dev/null; then r=yes; else r=no; fi; rm -f -- "$p"; sync "${1%/*}"; echo $r'
-)
-_RENAME = (
-    f'[ -e "$2" ] || [ -L "$2" ] && exit {EXISTS}; [ -e "$1" ] || [ -L "$1" ] || exit {MISSING}; '
-    'mv -nT -- "$1" "$2" && { [ ! -e "$1" ] || exit 1; } && sync "${2%/*}" "${1%/*}"'
-)
-_FINISH = (
-    'set -- "$1" "$2" "$3"; [ "$(sha256sum -- "$1" | cut -d" " -f1)" = "$3" ] || { rm -f -- "$1"; echo no; exit 0; }; '
-    'chmod 600 "$1" && sync "$1" && mv -f -- "$1" "$2" && sync "${2%/*}" && echo yes'
-)
-_HOLDERS = (
-    'for d in "$@"; do for s in "" /member /member/snap /member/wal; do '
-    'set -- "$@" "$(readlink -m -- "$d$s")"; done; shift; done; '
-    # One program for each process, not for each of its files; where that says nothing, they are looked at one by one.
-    'for p in /proc/[0-9]*; do all=$(readlink "$p"/fd/* 2>/dev/null); hit=; '
-    'for d in "$@"; do case "$all" in ""|*"$d"/*) hit=1;; esac; done; [ "$hit" ] || continue; '
-    'for fd in "$p"/fd/*; do [ -h "$fd" ] || continue; t=$(readlink "$fd" 2>/dev/null) || continue; hit=; '
-    'for d in "$@"; do case "$t" in "$d"/*) hit=1;; esac; done; [ "$hit" ] || continue; '
-    'f=$(sed -n \'s/^flags:.*\\(.\\)$/\\1/p\' "$p/fdinfo/${fd##*/}" 2>/dev/null); case "$f" in 1|2) '
-    'c=$(tr "\\000" " " < "$p/cmdline"); [ "$c" ] || c=$(cat "$p/comm" 2>/dev/null); '
-    'printf "%s %s\\n" "${p#/proc/}" "$c"; break;; esac; done; done; exit 0'
-)
-_COMMANDS = (
-    "own=$(readlink /proc/1/ns/net); "
-    'for p in /proc/[0-9]*; do c=$(tr "\\000" "\\037" < "$p/cmdline" 2>/dev/null) && [ "$c" ] || continue; '
-    '[ "$(readlink "$p/ns/net")" = "$own" ] && n=1 || n=0; printf "%s %s %s\\n" "${p#/proc/}" "$n" "$c"; done; exit 0'
-)
-_THREADS = (
-    'for t in /proc/"$1"/task/*; do '
-    "s=$(sed -n 's/^\\(State\\|voluntary_ctxt_switches\\):[[:space:]]*\\([^[:space:]]*\\).*/\\2/p' \"$t/status\" 2>/dev/null) "
-    '&& [ "$s" ] && echo "${t##*/}" $s; done; exit 0'
-)
-_FREE = 'q=$1; while [ ! -e "$q" ]; do q=${q%/*}; [ "$q" ] || q=/; done; df -B1 --output=avail -- "$q" | tail -n 1'
-_MAY = (
-    'case "$2" in *[!0-9]*) u=$(id -u "$2" 2>/dev/null) || { echo no; exit 0; };; *) u=$2;; esac; '
-    '[ "$u" = 0 ] && { echo yes; exit 0; }; '
-    'set -- $(stat -c "%u %g %a" -- "$1") $(id -G "$2" 2>/dev/null); o=$1; g=$2; m=$(printf %03d $3); shift 3; bit=${m#??}; '
-    '[ "$o" = "$u" ] && bit=${m%??}; for x in "$@"; do [ "$x" = "$g" ] && [ "$o" != "$u" ] && bit=$(echo $m | cut -c2); done; '
-    "case $bit in 3|7) echo yes;; *) echo no;; esac"
-)
-_UNRESOLVED = (
-    'command -v getent >/dev/null || exit 0; s=$1; shift; for n in "$@"; do '
-    '(timeout "$s" getent ahosts -- "$n" >/dev/null || echo "$n") & done; wait; exit 0'
-)
-_CUT = (
-    'umask 077; [ -e "$1" ] || : > "$1" || exit 1; s=$(stat -c %s -- "$1"); '
-    'w=$(head -n "$(wc -l < "$1")" -- "$1" | wc -c); [ "$s" = "$w" ] || truncate -s "$w" -- "$1" || exit 1; '
-)
-_APPEND = (
-    f'[ -d "${{1%/*}}" ] || {{ echo no; exit 0; }}; {_CUT}'
-    '{ cat >> "$1" && sync "$1"; } || { truncate -s "$w" -- "$1"; exit 1; }; echo yes'
-)
-_RESERVE = f'{_CUT} command -v fallocate >/dev/null || exit 0; fallocate -n -l "$2" -- "$1" 2>&1'
-
-
 def _unresolved(host: Shell, names: Sequence[str]) -> tuple[str, ...]:
-    lost = host.do(_UNRESOLVED, int(net.RESOLVE_SECONDS), *names).split()
+    lost = host.do(_script("find_unresolvable"), int(net.RESOLVE_SECONDS), *names).split()
     return tuple(name for name in names if name in lost)
 
 
-_LOCAL = (
-    'command -v getent >/dev/null && command -v hostname >/dev/null || exit 0; m=" $(hostname -I) ::1 "; s=$1; shift; '
-    'for n in "$@"; do for a in $(timeout "$s" getent ahosts -- "$n" | cut -d " " -f 1); do '
-    'case "$a" in 127.*) echo "$n"; break;; esac; case "$m" in *" $a "*) echo "$n"; break;; esac; done; done; exit 0'
-)
-
-
 def _local(host: Shell, names: Sequence[str]) -> tuple[str, ...]:
-    addresses = host.do(_LOCAL, int(net.RESOLVE_SECONDS), *names).split()
+    addresses = host.do(_script("find_local_names"), int(net.RESOLVE_SECONDS), *names).split()
     return tuple(name for name in names if name in addresses)
 
 
 def _append(host: Shell, path: Path, raw: bytes) -> bool:
-    return host.do(_APPEND, path, data=raw).strip() == "yes"
+    return host.do(_script("append_durably"), path, data=raw).strip() == "yes"
 
 
 def _reserve(host: Shell, path: Path, size: int) -> None:
-    status, out, said = host.sh(_RESERVE, path, size)
+    status, out, said = host.sh(_script("reserve"), path, size)
     if status and b"not supported" not in out:
         number = errno.ENOSPC if b"No space" in out else errno.EIO
         raise OSError(number, said or commands.last_line(out.decode(errors="replace")), str(path))
 
 
 def _holders(host: Shell, folders: list[Path]) -> tuple[Holder, ...]:
-    lines = [line.partition(" ") for line in host.do(_HOLDERS, *folders).splitlines()]
+    lines = [line.partition(" ") for line in host.do(_script("find_holders"), *folders).splitlines()]
     return tuple(Holder(pid=int(pid), command=command.strip(), locks=False, ports=()) for pid, _, command in lines)
 
 
 def _threads(host: Shell, pid: int) -> tuple[processes.Thread, ...]:
-    rows = [line.split() for line in host.do(_THREADS, pid).splitlines()]
+    rows = [line.split() for line in host.do(_script("list_threads"), pid).splitlines()]
     return tuple(
         processes.Thread(pid=pid, id=int(number), state=state, waits=int(waits)) for number, state, waits in rows
     )
 
 
 def _commands(host: Shell) -> tuple[processes.Command, ...]:
-    lines = [line.split(" ", 2) for line in host.do(_COMMANDS).split("\n") if line[:1].isdigit()]
+    lines = [line.split(" ", 2) for line in host.do(_script("list_processes")).split("\n") if line[:1].isdigit()]
     return tuple(
-        processes.Command(pid=int(pid), words=tuple(words.rstrip("\x1f").split("\x1f")), on_host=on_host == "1")
+        processes.Command(
+            pid=int(pid), words=tuple(words.replace("\x1e", "\n").rstrip("\x1f").split("\x1f")), on_host=on_host == "1"
+        )
         for pid, on_host, words in lines
     )
 
 
+def _remove_run(host: Shell, folder: Path, data_dir: Path, wal_dir: Path) -> tuple[str, ...]:
+    names = (" ".join(cleanup.TREES), ownfiles.FILES, ownfiles.FOLDERS, ownfiles.WAL)
+    return tuple(sorted(host.do(_script("remove_run"), folder, data_dir, wal_dir, *names, seconds=600).splitlines()))
+
+
+def _name_regex(wal: bool, others: bool = False) -> str:
+    """Return a regular expression for the names that :func:`member_files.list_names` selects."""
+    return "[^/]*" if others else ownfiles.WAL if wal else ownfiles.SNAP
+
+
+def _list_sizes(host: Shell, folder: Path, *, log: bool) -> tuple[str, ...]:
+    return tuple(host.do(_script("list_sizes"), folder, _name_regex(log)).splitlines())
+
+
+def _break_hard_links(host: Shell, folder: Path, work: Path, *, log: bool) -> int:
+    return int(host.do(_script("break_hard_links"), folder, work, _name_regex(log), seconds=3600))
+
+
 def _move(host: Shell, source: Path, target: Path, work: Path, *, log: bool, others: bool = False) -> int:
-    return int(
-        host.do(
-            shell_member_files.MOVE, source, target, work, shell_member_files.names(log=log, others=others), seconds=600
-        )
-    )
+    return int(host.do(_script("move"), source, target, work, _name_regex(log, others), seconds=600))
 
 
 def _copy(host: Shell, source: Path, target: Path, work: Path, *, log: bool) -> int:
-    return int(host.do(shell_member_files.COPY, source, target, work, shell_member_files.names(log=log), seconds=3600))
+    return int(host.do(_script("copy"), source, target, work, _name_regex(log), seconds=3600))
 
 
 def _difference(host: Shell, source: Path, copied: Path, *, log: bool) -> str:
-    return host.do(
-        shell_member_files.DIFFERENCE, source, copied, shell_member_files.names(log=log), seconds=3600
-    ).strip()
+    return host.do(_script("find_difference"), source, copied, _name_regex(log), seconds=3600).strip()
 
 
 def _put_in(host: Shell, tree: Path, folder: Path, displaced: Path | None = None) -> None:
-    host.do(shell_member_files.PUT_IN, tree, folder, displaced or "", seconds=600)
+    host.do(_script("install_tree"), tree, folder, displaced or "", seconds=600)
 
 
 def _size_if_there(host: Shell, path: Path) -> int:
@@ -376,8 +305,14 @@ def _size_if_there(host: Shell, path: Path) -> int:
 
 
 def _newest_aside(host: Shell, path: Path) -> Path:
-    found = host.do('[ -e "$1" ] && { echo "$1"; exit 0; }; ls -1tc -- "$1".requorum-* 2>/dev/null | head -n 1', path)
+    found = host.do(_script("locate_config"), path)
     return Path(found.strip()) if found.strip() else path
+
+
+def _answers(host: Shell, url: str, seconds: float = net.ANSWER_SECONDS) -> bool:
+    parts = urlsplit(url)
+    status, _, _ = host.sh(_script("probe_port"), parts.hostname or "localhost", parts.port or 2379, seconds)
+    return status == 0
 
 
 def _no_http(url: str) -> NoReturn:
@@ -390,8 +325,8 @@ SHELL_FALLBACKS: dict[Callable[..., Any], Callable[..., Any]] = {
     net.clock: lambda host: float(host.do("date +%s.%N")),
     net.metrics: lambda host, url, ca, cert, key: _no_http(f"{url}/metrics"),
     net.healthy: lambda host, url, ca, cert, key: _no_http(f"{url}/health"),
-    net.ready: lambda host, url: "" if _answers(host, url, net.ANSWER_SECONDS) else f"nothing listens at {url}",
-    net.answers: lambda host, url, seconds=3.0: _answers(host, url, seconds),
+    net.ready: lambda host, url: "" if _answers(host, url) else f"nothing listens at {url}",
+    net.answers: _answers,
     net.unresolved: _unresolved,
     net.local: _local,
     files.read_file: _read_file,
@@ -402,58 +337,42 @@ SHELL_FALLBACKS: dict[Callable[..., Any], Callable[..., Any]] = {
     files.there: lambda host, path: host.do('if [ -e "$1" ] || [ -L "$1" ]; then echo yes; fi', path) != "",
     files.names_in: _names_in,
     files.newest_aside: _newest_aside,
-    files.make_dir: lambda host, path, mode=0o700: host.do(
-        '[ -d "$1" ] || { umask 077; mkdir -p -m "$2" -- "$1" && sync "${1%/*}"; }', path, f"{mode:o}"
+    files.make_dir: lambda host, path, mode=0o700: host.do(_script("make_dir"), path, f"{mode:o}"),
+    files.write_durably: lambda host, path, data, mode=0o600: host.do(
+        _script("write_durably"), path, f"{mode:o}", data=data
     ),
-    files.write_durably: lambda host, path, data, mode=0o600: host.do(_WRITE, path, f"{mode:o}", data=data),
-    files.write_like: lambda host, path, data, like: host.do(_LIKE, path, like, data=data),
-    files.create_exclusively: lambda host, path, data: host.do(_CREATE, path, data=data).strip() == "yes",
-    files.rename_durably: lambda host, source, target: host.do(_RENAME, source, target),
-    files.replace_durably: lambda host, source, target: host.do(
-        '[ "$1" -ef "$2" ] && exit 0; mv -fT -- "$1" "$2" && sync "${2%/*}" "${1%/*}"', source, target
+    files.write_like: lambda host, path, data, like: host.do(_script("write_with_metadata"), path, like, data=data),
+    files.create_exclusively: lambda host, path, data: (
+        host.do(_script("create_exclusively"), path, data=data).strip() == "yes"
     ),
+    files.rename_durably: lambda host, source, target: host.do(_script("rename_durably"), source, target),
+    files.replace_durably: lambda host, source, target: host.do(_script("replace_durably"), source, target),
     files.link_durably: lambda host, source, target: host.do('ln -P -- "$1" "$2" && sync "${2%/*}"', source, target),
-    files.keep_aside: lambda host, path, run: host.do(
-        'k="$1.requorum-$2"; [ -e "$1" ] && [ ! -e "$k" ] || exit 0; ln -P -- "$1" "$k" && sync "${1%/*}"',
-        path,
-        run,
-    ),
-    files.put_back: lambda host, path, run: host.do(
-        'k="$1.requorum-$2"; [ -e "$k" ] || exit 0; mv -fT -- "$k" "$1" && sync "${1%/*}"', path, run
-    ),
-    files.remove_made: lambda host, path: host.do(
-        'rm -rf --one-file-system -- "$1" || exit 1; [ -d "${1%/*}" ] && sync "${1%/*}"; exit 0', path, seconds=600
-    ),
+    files.keep_aside: lambda host, path, run: host.do(_script("keep_original"), path, run),
+    files.put_back: lambda host, path, run: host.do(_script("restore_original"), path, run),
+    files.remove_made: lambda host, path: host.do(_script("remove_created"), path, seconds=600),
     files.remove_if_empty: lambda host, folder: host.do('rmdir -- "$1" 2>/dev/null; exit 0', folder),
-    cleanup.remove_run: lambda host, folder, data_dir, wal_dir: tuple(
-        sorted(host.do(cleanup.SCRIPT, folder, data_dir, wal_dir, seconds=600).splitlines())
-    ),
+    cleanup.remove_run: _remove_run,
     member_files.move: _move,
     member_files.copy: _copy,
     member_files.difference: _difference,
     member_files.put_in: _put_in,
-    member_files.sizes_of: lambda host, folder, *, log: tuple(
-        host.do(shell_member_files.SIZES, folder, shell_member_files.names(log=log)).splitlines()
-    ),
-    member_files.part_from_others: lambda host, folder, work, *, log: int(
-        host.do(shell_member_files.PART, folder, work, shell_member_files.names(log=log), seconds=3600)
-    ),
-    member_files.locked: lambda host, paths: host.do(shell_member_files.LOCKED, *paths),
+    member_files.sizes_of: _list_sizes,
+    member_files.part_from_others: _break_hard_links,
+    member_files.locked: lambda host, paths: host.do(_script("find_immutable"), *paths),
     member_files.trial: lambda host, folder, kept, room: host.do(
-        shell_member_files.TRIAL, folder, kept, room, seconds=600
+        _script("probe_set_aside"), folder, kept, room, seconds=600
     ).strip(),
-    mounts.own_tree_like: lambda host, path, like: host.do(
-        'chown -R --reference="$2" -- "$1" || exit 1; chcon -R --reference="$2" -- "$1" 2>/dev/null; exit 0', path, like
-    ),
+    mounts.own_tree_like: lambda host, path, like: host.do(_script("copy_ownership"), path, like),
     mounts.sync_tree: lambda host, path: host.do('exec sync -f -- "$1"', path, seconds=600),
     files.sha256_of: lambda host, path: host.do('sha256sum -- "$1" | cut -d" " -f1', path, seconds=1800).strip(),
-    files.size_of: lambda host, path: int(host.do(_MUST_EXIST + 'stat -c %s -- "$1"', path)),
+    files.size_of: lambda host, path: int(host.do(_script("read_size"), path)),
     files.size_if_there: _size_if_there,
     files.finish_part: lambda host, part, target, sha256, found="": (
-        host.do(_FINISH, part, target, sha256, seconds=1800).strip() == "yes"
+        host.do(_script("finish_transfer"), part, target, sha256, seconds=1800).strip() == "yes"
     ),
-    files.free_bytes: lambda host, path: int(host.do(_FREE, path)),
-    files.may_write: lambda host, folder, user: host.do(_MAY, folder, user).strip() == "yes",
+    files.free_bytes: lambda host, path: int(host.do(_script("measure_free_space"), path)),
+    files.may_write: lambda host, folder, user: host.do(_script("check_writable"), folder, user).strip() == "yes",
     append_only.append_durably: _append,
     append_only.append_if_there: _append,
     append_only.reserve: _reserve,
@@ -466,12 +385,3 @@ SHELL_FALLBACKS: dict[Callable[..., Any], Callable[..., Any]] = {
     processes.signal_to: lambda host, pid, number: host.do('kill -"$2" "$1" 2>/dev/null; exit 0', pid, int(number)),
 }
 """What a function of ours is on such a host."""
-
-
-def _answers(host: Shell, url: str, seconds: float) -> bool:
-    from urllib.parse import urlsplit
-
-    parts = urlsplit(url)
-    script = 'exec timeout "$3" bash -c \'exec 3<>"/dev/tcp/$0/$1"\' "$1" "$2" 2>/dev/null'
-    status, _, _ = host.sh(script, parts.hostname or "localhost", parts.port or 2379, seconds)
-    return status == 0

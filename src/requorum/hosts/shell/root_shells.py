@@ -13,6 +13,7 @@ import time
 from collections.abc import Callable, Iterator, Sequence
 from typing import IO, Any
 
+from requorum import shell_scripts
 from requorum.errors import RequorumError
 from requorum.hosts import activity
 from requorum.hosts.rpc import codec, validation
@@ -25,16 +26,6 @@ LEAST_PATIENCE_SECONDS = 0.05
 _END_SECONDS = 60.0
 _ERROR_BYTES = 1 << 16
 _ERROR_LINES = 50
-
-# The script sees only pipes of its own. So it cannot read the next request, and whatever it leaves running cannot write into the
-# next answer: the answer ends when the last writer has closed them. printf is a builtin, which keeps the mark out of /proc.
-_SERVE = f"""exec 5>&1; echo ready
-while read -r mark && read -r size && IFS= read -r line; do
-eval "set -- $(printf %b "$line")"
-report=$({{ {{ head -c "$size" | {{ (exec "$@" 2>&1 >&3 3>&- 4>&- 5>&-); echo $? >&4; cat >/dev/null; }} |
-tail -c {_ERROR_BYTES} >&4; }} 3>&1 | cat >&5; }} 4>&1)
-printf %s%s%s "$mark" "$report" "$mark"
-done"""
 
 
 class Overran(Lost):
@@ -145,7 +136,7 @@ class RootShells:
 
     def _open(self) -> Session:
         began = time.monotonic()
-        session = self._opener(_SERVE, [])
+        session = self._opener(shell_scripts.load("hosts/shell/scripts/serve.sh"), [str(_ERROR_BYTES)])
         timer = client.killer(session, OPEN_SECONDS)
         ready = False
         try:

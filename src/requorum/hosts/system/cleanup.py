@@ -66,30 +66,3 @@ def _same(path: Path, other: Path) -> bool:
     if any(entry.is_symlink() or not entry.is_file() for entry in (path, other)) or path.samefile(other):
         return False
     return same_content(path, other)
-
-
-SCRIPT = f"""
-same='for f; do [ -L "$0/${{f#*/}}" ] || ! cmp -s -- "$f" "$0/${{f#*/}}" || rm -f -- "$f"; done'
-[ -L "$1" ] && {{ rm -f -- "$1"; exit 0; }}
-cd -- "$1" 2>/dev/null || exit 0
-for e in * .[!.]* ..?*; do
-  [ -e "$e" ] || [ -L "$e" ] || continue
-  case "${{e%-wal}}" in {"|".join(TREES)}) [ -d "$e" ] && [ ! -L "$e" ] && continue;; esac
-  rm -rf --one-file-system -- "$e" || exit 1
-done
-for t in {" ".join(TREES)}; do
-  if [ -d "$t" ]; then
-    find "$t" -regextype posix-extended ! -type d -regex "$t/{ownfiles.FILES}" -delete || exit 1
-    find "$t" -regextype posix-extended -type l -regex "$t/{ownfiles.FOLDERS}" -delete || exit 1
-    find "$t" -type f -exec sh -c "$same" "$2" {{}} +
-  fi
-  if [ -d "$t-wal" ]; then
-    find "$t-wal" -regextype posix-extended ! -type d -regex "$t-wal/{ownfiles.WAL}" -delete || exit 1
-    find "$t-wal" -type f -exec sh -c "$same" "$3" {{}} +
-  fi
-done
-find . -mindepth 1 -depth -type d -empty -delete
-find "$PWD" ! -type d
-here=$PWD; cd ..; rmdir -- "$here" 2>/dev/null; sync .; exit 0
-"""
-"""The same by shell and find: ``$1`` is the folder, ``$2`` the data dir, ``$3`` the WAL dir. Prints what stays."""

@@ -1,0 +1,4 @@
+# Mirrors files.read_size.
+# Arguments: PATH
+. hosts/shell/scripts/require_existing.sh
+stat -c %s -- "$1"
