@@ -11,7 +11,6 @@ import signal
 import subprocess
 import time
 from collections.abc import Callable, Mapping, Sequence
-from concurrent.futures import ThreadPoolExecutor, wait
 from dataclasses import dataclass
 from typing import Literal
 
@@ -20,6 +19,7 @@ from requorum.errors import RequorumError
 from requorum.hosts import trace
 from requorum.hosts.connection import Connection
 from requorum.hosts.credentials import masked
+from requorum.hosts.parallel import Task
 from requorum.hosts.system import commands
 
 MAX_OUTPUT = 1 << 16
@@ -106,14 +106,11 @@ def run_on(
     token, began = secrets.token_hex(16), time.monotonic()
     script = shell_scripts.load("hosts/scripts/run_hook.sh")
     words = ["sh", "-c", script, token, str(seconds), str(GRACE_SECONDS), str(MAX_OUTPUT), *argv]
-    pool = ThreadPoolExecutor(1)
-    call = pool.submit(
-        host.call, commands.run, words, seconds=seconds + 4 * GRACE_SECONDS, env={"HOME": "/root", **env}, cwd="/"
-    )
-    pool.shutdown(wait=False)
+    limit = seconds + 4 * GRACE_SECONDS
+    call = Task(lambda: host.call(commands.run, words, seconds=limit, env={"HOME": "/root", **env}, cwd="/"))
     killed = False
     try:
-        while not wait([call], 1 if killed else _POLL_SECONDS).done:
+        while not call.wait(1 if killed else _POLL_SECONDS):
             if interrupted():
                 killed = True
                 _kill_on(host, token)  # repeated, because the hook may not have started yet

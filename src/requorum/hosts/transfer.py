@@ -5,6 +5,7 @@ Nothing lands on this machine's disk. A copy that broke off is gone on with: wha
 
 import contextlib
 import fcntl
+import functools
 import queue
 import secrets
 import threading
@@ -15,7 +16,7 @@ from typing import IO
 
 from requorum.errors import RequorumError
 from requorum.hosts.connection import Connection
-from requorum.hosts.parallel import parallel_map
+from requorum.hosts.parallel import Task, parallel_map
 from requorum.hosts.system import files, peer_transfer
 from requorum.hosts.system.peer_transfer import PeerTls
 
@@ -47,7 +48,7 @@ def copy(source: Connection, path: str, targets: Sequence[tuple[Connection, str]
     """
     size = source.call(files.size_of, path)
     wanted = [(host, Path(target)) for host, target in targets]
-    for attempt in (1, 2):
+    for _ in range(2):
         aims = [_Target(host, target, host.call(files.size_if_there, files.part_of(target))) for host, target in wanted]
         if source.local and all(host.local for host, _ in wanted):
             for target in aims:
@@ -63,8 +64,6 @@ def copy(source: Connection, path: str, targets: Sequence[tuple[Connection, str]
         wanted = [(target.host, target.path) for target, right in zip(aims, whole, strict=True) if not right]
         if not wanted:
             return
-        if attempt == 2:
-            break
     names = ", ".join(host.name for host, _ in wanted)
     raise RequorumError(
         f"{names}: what arrived is not what was sent: its sha256 is not {sha256}",
@@ -121,10 +120,8 @@ def _watch(host: Connection, part: Path, size: int, ended: threading.Event, tell
 
 def _stream(source: Connection, path: str, size: int, targets: list[_Target], tell: Tell) -> None:
     start = min((target.offset for target in targets), default=size)
-    threads = [threading.Thread(target=_write, args=(target, size, tell)) for target in targets]
     with source.read_from(path, start) as reading:
-        for thread in threads:
-            thread.start()
+        writers = [Task(functools.partial(_write, target, size, tell)) for target in targets]
         offset = start
         try:
             _widen(reading)
@@ -135,8 +132,8 @@ def _stream(source: Connection, path: str, size: int, targets: list[_Target], te
         finally:
             for target in targets:
                 _give(target, None)
-            for thread in threads:
-                thread.join()
+            for writer in writers:
+                writer.wait()
     if offset < size:
         raise RequorumError(f"{source.name}: {path} broke off at {offset} of {size} bytes")
     failed = [target for target in targets if target.fault]

@@ -16,6 +16,7 @@ from pathlib import Path
 from typing import IO, Protocol
 
 from requorum.errors import RequorumError, Unreachable
+from requorum.hosts.parallel import Task
 from requorum.hosts.ssh.address import Address
 
 CONNECT_SECONDS = 10
@@ -168,8 +169,7 @@ class Session:
         self._said: list[bytes] = []
         self._on_error_line = on_error_line
         self._begun = False
-        self._listener = threading.Thread(target=self._listen, daemon=True)
-        self._listener.start()
+        self._listener = Task(self._listen, daemon=True)
         # After a wrong password sudo reads two more lines, and would wait for one that is missing.
         attempts = [password, "#"] if password else []
         with contextlib.suppress(OSError):
@@ -222,7 +222,7 @@ class Session:
 
     def said(self) -> str:
         """The last lines of standard error."""
-        self._listener.join(timeout=1)
+        self._listener.wait(timeout=1)
         return b"".join(self._said).decode(errors="replace").strip()
 
     def end(self, seconds: float = 5.0) -> int:
@@ -237,7 +237,7 @@ class Session:
         finally:
             assert self.process.stdout is not None
             self.process.stdout.close()
-            self._listener.join(timeout=1)
+            self._listener.wait(timeout=1)
 
 
 def killer(session: Session, seconds: float) -> threading.Timer:

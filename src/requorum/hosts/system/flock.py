@@ -17,6 +17,7 @@ from pathlib import Path
 
 from requorum.errors import RequorumError
 from requorum.hosts.system import processes
+from requorum.polling import attempts
 
 HOLD_SECONDS = 900.0
 TRY_SECONDS = 1.0
@@ -45,22 +46,19 @@ def hold(path: str, seconds: float = TRY_SECONDS) -> Worker | None:
         if err.errno != errno.EROFS:
             raise
         return None  # nobody can do anything there
-    deadline = time.monotonic() + seconds
-    while True:
+    for _ in attempts(seconds, 0.05):
         try:
             fcntl.flock(fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
         except BlockingIOError:
-            if time.monotonic() > deadline:
-                worker = _worker(fd)
-                os.close(fd)
-                return worker
-            time.sleep(0.05)
             continue
         with contextlib.suppress(OSError):  # a full disk
             os.ftruncate(fd, 0)
             os.pwrite(fd, str(os.getpid()).encode(), 0)
         _HELD[path] = fd
         return None
+    worker = _worker(fd)
+    os.close(fd)
+    return worker
 
 
 def let_go(path: str) -> None:

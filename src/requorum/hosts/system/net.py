@@ -4,15 +4,17 @@ from __future__ import annotations
 
 import contextlib
 import errno
+import functools
 import http.client
 import json
 import socket
 import ssl
-import threading
 import time
 from collections.abc import Sequence
 from typing import Any
 from urllib.parse import urlsplit
+
+from requorum.hosts.parallel import Task
 
 ANSWER_SECONDS = 3.0
 RESOLVE_SECONDS = 8.0
@@ -38,12 +40,10 @@ def unresolved(names: Sequence[str]) -> tuple[str, ...]:
             socket.getaddrinfo(name, None)
             unknown.add(name)
 
-    threads = [threading.Thread(target=look_up, args=(name,), daemon=True) for name in names]
-    for thread in threads:
-        thread.start()
+    lookups = [Task(functools.partial(look_up, name), daemon=True) for name in names]
     deadline = time.monotonic() + RESOLVE_SECONDS
-    for thread in threads:
-        thread.join(max(deadline - time.monotonic(), 0.0))
+    for lookup in lookups:
+        lookup.wait(deadline - time.monotonic())
     return tuple(name for name in names if name not in unknown)
 
 

@@ -8,6 +8,7 @@ they are. What does not get through this way goes through the operator's machine
 from __future__ import annotations
 
 import contextlib
+import functools
 import hashlib
 import hmac
 import os
@@ -20,6 +21,7 @@ from pathlib import Path
 
 from requorum.errors import RequorumError
 from requorum.etcdfiles.faults import advise
+from requorum.hosts.parallel import in_background
 from requorum.hosts.timeouts import time_limit
 
 _BLOCK = 1 << 20
@@ -86,14 +88,10 @@ def withdraw_all() -> None:
 
 
 def _serve(listener: socket.socket, context: ssl.SSLContext, path: str, token: bytes, takers: int) -> None:
-    threads = []
-    with listener, contextlib.suppress(OSError):
+    with contextlib.ExitStack() as senders, listener, contextlib.suppress(OSError):
         for _ in range(takers):
             plain, _ = listener.accept()
-            threads.append(threading.Thread(target=_send, args=(plain, context, path, token)))
-            threads[-1].start()
-    for thread in threads:
-        thread.join()
+            senders.enter_context(in_background(functools.partial(_send, plain, context, path, token)))
 
 
 def _send(plain: socket.socket, context: ssl.SSLContext, path: str, token: bytes) -> None:
