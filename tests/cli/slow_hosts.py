@@ -18,8 +18,8 @@ while [ -e "${0%/*}/held" ]; do sleep 0.05; done
 """
 # The agent's start-up looks for Pythons at absolute paths, too, so its list is replaced.
 SH = """#!/bin/sh
-case "$2" in *"for p in "*"command -v"*)
-  script=$(printf %s "$2" | sed 's|for p in [^;]*;|for p in {python};|'); shift 2; set -- -c "$script" "$@";; esac
+case "$2" in *"for python in "*"command -v"*)
+  script=$(printf %s "$2" | sed 's|for python in [^;]*;|for python in {python};|'); shift 2; set -- -c "$script" "$@";; esac
 exec /bin/sh "$@"
 """
 
