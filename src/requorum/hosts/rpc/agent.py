@@ -1,9 +1,8 @@
-"""What runs on a host: it answers requests on standard input until that ends, then finishes what it had begun.
+"""The agent, which runs on a host and serves requests from standard input.
 
-A connection that drops ends the input, not the work: a restore that was begun goes on to its end, and whoever connects
-next waits for that (:mod:`requorum.hosts.system.flock`) before looking at what came of it. Nothing is written to the
-host's disk to
-run this: the code comes over the connection and stays in memory. Runs on the hosts: Python 3.8, standard library only.
+Its code arrives over the connection and stays in memory, so nothing is installed on the host. If the connection drops,
+the agent finishes the calls in progress, such as a restore. The next connection waits for them before it inspects their
+results (see :mod:`requorum.hosts.system.flock`).
 """
 
 from __future__ import annotations
@@ -29,28 +28,28 @@ PRELOADED = (
     "survey.readers.disk_layout",
     "survey.readers.leftovers",
 )
-"""The modules that a survey calls, in that order."""
+"""The modules that a survey needs, in order of first use."""
 
 
 def main() -> None:
-    """Serve until the input ends."""
-    answers = os.fdopen(os.dup(1), "wb", buffering=0)
-    os.dup2(2, 1)  # whatever a program or a stray print says must not land among the answers
-    gate = threading.Lock()
-    serve(sys.stdin.buffer, answers, gate)
+    """Serve requests until standard input is closed."""
+    responses = os.fdopen(os.dup(1), "wb", buffering=0)
+    os.dup2(2, 1)  # keep stray output out of the response stream
+    write_lock = threading.Lock()
+    serve(sys.stdin.buffer, responses, write_lock)
 
 
-def serve(requests: BinaryIO, answers: Any, gate: threading.Lock) -> None:
-    """One thread for each request; the last one of them ends the process."""
-    _answer(answers, gate, {"hello": list(sys.version_info[:3]), "pid": os.getpid()})
+def serve(requests: BinaryIO, answers: Any, write_lock: threading.Lock) -> None:
+    """Handle each request in its own thread. After the input closes, the process exits when the last thread finishes."""
+    _answer(answers, write_lock, {"hello": list(sys.version_info[:3]), "pid": os.getpid()})
     _preload(requests)
     for line in requests:
-        threading.Thread(target=_one, args=(line, answers, gate)).start()
+        threading.Thread(target=_one, args=(line, answers, write_lock)).start()
     peer_transfer.withdraw_all()
 
 
 def _preload(requests: BinaryIO) -> None:
-    """Import what a survey needs until the first request arrives: the operator's side may still be loading its own modules."""
+    """Import the survey's modules while waiting for the first request."""
     with contextlib.suppress(Exception):  # a request that needs the module reports the error
         for position, name in enumerate(PRELOADED):
             if select.select([requests], [], [], 0 if position else IDLE_SECONDS)[0]:
@@ -58,22 +57,22 @@ def _preload(requests: BinaryIO) -> None:
             importlib.import_module(f"requorum.{name}")
 
 
-def _one(line: bytes, answers: Any, gate: threading.Lock) -> None:
-    number: Any = None
+def _one(line: bytes, responses: Any, write_lock: threading.Lock) -> None:
+    request_id: Any = None
     try:
         request = json.loads(line)
-        number = request["id"]
+        request_id = request["id"]
         function = codec.resolve(request["call"])
         result = function(*codec.decode(request["args"]), **codec.decode(request["kwargs"]))
-        answer = {"id": number, "ok": codec.encode_result(result)}
+        response = {"id": request_id, "ok": codec.encode_result(result)}
     except BaseException as err:
-        answer = {"id": number, "error": codec.encode_error(err)}
-    _answer(answers, gate, answer)
+        response = {"id": request_id, "error": codec.encode_error(err)}
+    _answer(responses, write_lock, response)
 
 
-def _answer(answers: Any, gate: threading.Lock, answer: Any) -> None:
-    raw = json.dumps(answer).encode() + b"\n"
-    with gate, contextlib.suppress(OSError):  # the connection dropped: nobody is told, the disk shows it
+def _answer(responses: Any, write_lock: threading.Lock, response: Any) -> None:
+    raw = json.dumps(response).encode() + b"\n"
+    with write_lock, contextlib.suppress(OSError):  # if the connection dropped, the next one finds the result on disk
         view = memoryview(raw)
         while view:
-            view = view[answers.write(view) :]
+            view = view[responses.write(view) :]

@@ -1,4 +1,4 @@
-"""What is sent to a host: the modules that run there, as one zip in memory, and the fast CRC-32C where it fits."""
+"""Build the in-memory zip archive that is sent to hosts: the agent's modules, their scripts and a CRC-32C library."""
 
 import functools
 import importlib.util
@@ -46,56 +46,56 @@ SENT = (
     "workbench/__init__.py",
     "workbench/build.py",
 )
-"""Nothing of these imports anything but the others and Python 3.8's standard library."""
+"""The modules that are sent to hosts. They may import only each other and Python 3.8's standard library."""
 
 SUBSTITUTES = "hosts/substitutes"
-"""The directory with what ``python3-minimal`` lacks. :data:`BOOT` puts it at the end of the host's ``sys.path``."""
+"""The directory of replacements for modules that ``python3-minimal`` lacks. It comes last in the host's ``sys.path``."""
 
 LIBRARY = "requorum/libcrc32c.so"
-"""The extension module of the ``crc32c`` package: its plain C functions can be called by any Python of the same kind of
-machine."""
+"""The archive path of the ``crc32c`` extension. Any Python on the same platform can call its C functions."""
 SUFFIX = "requorum/libcrc32c.suffix"
-"""Says which Python it was built for: that one can import it."""
+"""The archive path of a file with the extension's ABI suffix. A Python with the same suffix can import the extension."""
 
 
 _MAKING = threading.Lock()
 
 
 def made() -> bytes:
-    """The zip; made once, although all hosts ask at the same time."""
+    """Return the archive. It is built only once, even if several threads request it at the same time."""
     with _MAKING:
         return _zipped()
 
 
 @functools.cache
 def _zipped() -> bytes:
-    top = Path(requorum.__file__).parent
-    out = io.BytesIO()
-    with zipfile.ZipFile(out, "w", zipfile.ZIP_DEFLATED, compresslevel=1) as zipped:
-        zipped.writestr("requorum/__init__.py", "")  # hosts do not need the aliases of the Python API
+    root = Path(requorum.__file__).parent
+    buffer = io.BytesIO()
+    with zipfile.ZipFile(buffer, "w", zipfile.ZIP_DEFLATED, compresslevel=1) as archive:
+        archive.writestr("requorum/__init__.py", "")  # hosts do not need the aliases of the Python API
         for pattern in (*SENT, f"{SUBSTITUTES}/**/*.py"):
-            paths = sorted(top.glob(pattern))
+            paths = sorted(root.glob(pattern))
             assert paths, pattern
             for path in paths:
-                name = f"requorum/{path.relative_to(top)}"
+                name = f"requorum/{path.relative_to(root)}"
                 source = path.read_bytes()
-                zipped.writestr(name, source)
+                archive.writestr(name, source)
                 if compiled := _compiled(path, source):
-                    zipped.writestr(f"{name}c", compiled)
+                    archive.writestr(f"{name}c", compiled)
         for package in sorted({Path(pattern).parent for pattern in SENT}):
-            for path in sorted(top.glob(f"{package}/scripts/*.sh")):
-                zipped.writestr(f"requorum/{path.relative_to(top)}", path.read_bytes())
+            for path in sorted(root.glob(f"{package}/scripts/*.sh")):
+                archive.writestr(f"requorum/{path.relative_to(root)}", path.read_bytes())
         spec = importlib.util.find_spec("crc32c._crc32c")
         if spec is not None and spec.origin:
-            zipped.writestr(LIBRARY, Path(spec.origin).read_bytes())
-            zipped.writestr(SUFFIX, "".join(Path(spec.origin).suffixes))
-    return out.getvalue()
+            archive.writestr(LIBRARY, Path(spec.origin).read_bytes())
+            archive.writestr(SUFFIX, "".join(Path(spec.origin).suffixes))
+    return buffer.getvalue()
 
 
 def _compiled(path: Path, source: bytes) -> bytes:
-    """A module as this Python has compiled it, where it has: one of the same version there need not do it again.
+    """Return a module's cached bytecode, or empty bytes if the cache is missing or stale.
 
-    Marked as belonging to this very source (an unchecked hash-based pyc, PEP 552); other versions pass it over.
+    The result is an unchecked hash-based pyc (PEP 552). A host with the same Python version can then skip compilation,
+    and other versions ignore it.
     """
     try:
         raw = Path(importlib.util.cache_from_source(str(path))).read_bytes()
@@ -111,31 +111,31 @@ def _compiled(path: Path, source: bytes) -> bytes:
 
 BOOT = """
 import sys
-def none(why):
-    sys.stderr.write("requorum: its Python %d.%d %s\\n" % (sys.version_info[:2] + (why,)))
+def reject(reason):
+    sys.stderr.write("requorum: Python %d.%d %s\\n" % (sys.version_info[:2] + (reason,)))
     sys.exit(97)
-if sys.version_info < (3, 8): none("is older than 3.8")
+if sys.version_info < (3, 8): reject("is older than 3.8")
 # PyPy lacks many system calls, and does not close a file when its last reference is dropped.
-if sys.implementation.name != "cpython": none("is %s, not CPython" % sys.implementation.name)
+if sys.implementation.name != "cpython": reject("is %s, not CPython" % sys.implementation.name)
 try:
     import gc
     gc.set_threshold(20000)
     import array, base64, calendar, contextlib, fcntl, hashlib, importlib.util, os, pickle, random, signal
     import pwd, select, socket, ssl, struct, subprocess, threading, typing, urllib.parse, zipimport, zlib
     for name in ("pathlib", "tempfile"):  # importing these may need a substitute
-        if not importlib.util.find_spec(name): none("has no module " + name)
+        if not importlib.util.find_spec(name): reject("has no module " + name)
     for name in ("O_ACCMODE", "SEEK_DATA", "ST_RDONLY", "fork", "listxattr", "posix_fallocate", "preadv", "statvfs"):
-        if not hasattr(os, name): none("has no os." + name)
+        if not hasattr(os, name): reject("has no os." + name)
     if not hasattr(os, "memfd_create"):  # a Python built against an old C library
         import ctypes
-        if not hasattr(ctypes.CDLL(None), "memfd_create"): none("has no memfd_create")
+        if not hasattr(ctypes.CDLL(None), "memfd_create"): reject("has no memfd_create")
         os.memfd_create = lambda name: ctypes.CDLL(None).memfd_create(name.encode(), 1)
     fd = os.memfd_create("requorum")
     os.stat("/proc/self/fd/%d" % fd)
 except ImportError as err:
-    none("has no module %s" % err.name)
+    reject("has no module %s" % err.name)
 except Exception as err:
-    none("does not work: %r" % err)
+    reject("does not work: %r" % err)
 sys.dont_write_bytecode = True
 size = int(sys.stdin.buffer.readline())
 with open(fd, "wb", closefd=False) as file: file.write(sys.stdin.buffer.read(size))
@@ -143,13 +143,15 @@ sys.path.insert(0, "/proc/self/fd/%d" % fd)
 sys.path.append("/proc/self/fd/%d/requorum/hosts/substitutes" % fd)
 try:
     import ctypes
-except ImportError:  # the package is there, but not its C extension
+except ImportError:  # the package is installed without its C extension
     import requorum.hosts.substitutes.ctypes
     sys.modules["ctypes"] = requorum.hosts.substitutes.ctypes
 import requorum.hosts.rpc.py38_compat
 from requorum.hosts.rpc import agent
 agent.main()
 """
-"""What the host's Python is started with; status 97: this Python will not do, and it says why.
+"""The bootstrap code that the host's Python runs to load the agent.
 
-It decides that before it reads its input, which the next Python on the host then needs."""
+An unsuitable Python prints the reason and exits with status 97. It does so before reading any input, so that the next
+candidate can still read the archive.
+"""

@@ -1,4 +1,4 @@
-"""Calls to an agent on a host, and their answers, over one session."""
+"""Send calls to a host's agent and receive the responses over one ssh session."""
 
 import contextlib
 import json
@@ -18,13 +18,13 @@ SEND_SECONDS = 60.0
 
 
 class Lost(Unreachable):
-    """the connection to a host dropped, or it did not answer in time: what it was doing has an unknown outcome"""
+    """The connection to a host dropped or timed out, so the outcome of the current operation is unknown."""
 
 
 class Channel:
-    """Many calls at a time, from any thread. Once it is not ``alive`` any more it never is again.
+    """A thread-safe channel for concurrent calls to an agent. It cannot be reused once ``alive`` is false.
 
-    Whoever answers may be anybody: an answer is bounded, and has the types that were asked for, or it is an error.
+    Responses are untrusted. One that is too large or has the wrong type raises an error.
     """
 
     def __init__(self, name: str, session: Session) -> None:
@@ -37,43 +37,43 @@ class Channel:
         threading.Thread(target=self._read, daemon=True).start()
 
     def call(self, function: Callable[..., Any], args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
-        """Send it, and wait as long as the function may take. Raises what it raised there, or Lost.
+        """Run a function on the host and return its result. Raises the function's error, or ConnectionLost.
 
-        A call that takes too long ends the connection: whoever calls again connects anew, and waits for the work that was
-        left behind (:mod:`requorum.hosts.system.flock`) instead of doing it a second time beside it.
+        A call that exceeds its time limit closes the channel. The next call must then reconnect and wait for the
+        unfinished work, so two copies of it never run at once (see :mod:`requorum.hosts.system.flock`).
         """
         seconds = seconds_of(function, kwargs.get("seconds"))
-        number, waiting = self._send(function, args, kwargs)
+        request_id, pending_call = self._send(function, args, kwargs)
         try:
-            answer = waiting.result(timeout=seconds)
+            response = pending_call.result(timeout=seconds)
         except FutureTimeout:
-            self._pending.pop(number, None)
+            self._pending.pop(request_id, None)
             self.session.process.kill()
             with self._gate:
                 self.alive = False
             raise Lost(
-                f"{self.name}: {function.__name__} did not end within {seconds:.0f} s", hosts=(self.name,)
+                f"{self.name}: {function.__name__} timed out after {seconds:.0f} s", hosts=(self.name,)
             ) from None
         try:
-            if "error" in answer:
-                codec.raise_error(answer["error"])
-            return validation.decode_result(function, answer.get("ok"))
+            if "error" in response:
+                codec.raise_error(response["error"])
+            return validation.decode_result(function, response.get("ok"))
         except codec.WireFault as err:
             raise RequorumError(f"{self.name}: {function.__name__}: {err}") from err
 
     def _send(
         self, function: Callable[..., Any], args: tuple[Any, ...], kwargs: dict[str, Any]
     ) -> tuple[int, "Future[Any]"]:
-        waiting: Future[Any] = Future()
+        pending_call: Future[Any] = Future()
         name = f"{function.__module__}:{function.__qualname__}"
         request = {"call": name, "args": codec.encode(tuple(args)), "kwargs": codec.encode(kwargs)}
         with self._gate:
             if not self.alive:
                 raise Lost(f"{self.name}: the connection dropped", hosts=(self.name,))
             self._number += 1
-            self._pending[self._number] = waiting
+            self._pending[self._number] = pending_call
             raw = json.dumps({"id": self._number, **request}).encode() + b"\n"
-            timer = client.killer(self.session, SEND_SECONDS)  # a host that takes no bytes any more
+            timer = client.killer(self.session, SEND_SECONDS)  # in case the host has stopped reading
             try:
                 self.session.stdin.write(raw)
                 self.session.stdin.flush()
@@ -81,21 +81,21 @@ class Channel:
                 raise Lost(f"{self.name}: the connection dropped", hosts=(self.name,)) from None
             finally:
                 timer.cancel()
-            return self._number, waiting
+            return self._number, pending_call
 
     def _read(self) -> None:
         fault = ""
         try:
             while line := validation.read_line(self.session.stdout):
-                answer: Any = json.loads(line)
-                if not isinstance(answer, dict):
-                    break  # it is not our agent that speaks
-                number: Any = answer.get("id")
-                waiting = self._pending.pop(number, None)
-                if waiting is not None:
-                    waiting.set_result(answer)
+                response: Any = json.loads(line)
+                if not isinstance(response, dict):
+                    break  # this output is not from the agent
+                request_id: Any = response.get("id")
+                pending_call = self._pending.pop(request_id, None)
+                if pending_call is not None:
+                    pending_call.set_result(response)
         except (OSError, ValueError, RecursionError, TypeError, MemoryError) as err:
-            fault = "" if isinstance(err, OSError) else "what it answers is none of ours"
+            fault = "" if isinstance(err, OSError) else "the host sent a malformed response"
         except codec.WireFault as err:
             fault = str(err)
         with contextlib.suppress(OSError):
@@ -103,8 +103,8 @@ class Channel:
         with self._gate:
             self.alive = False
             pending, self._pending = self._pending, {}
-        complaint = self.session.said()[-200:]
-        dropped = f"{self.name}: the connection dropped" + (f": {complaint}" if complaint else "")
+        stderr = self.session.said()[-200:]
+        dropped = f"{self.name}: the connection dropped" + (f": {stderr}" if stderr else "")
         for future in pending.values():
             if fault:
                 future.set_exception(RequorumError(f"{self.name}: {fault}"))

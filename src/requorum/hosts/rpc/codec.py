@@ -21,11 +21,11 @@ from requorum.hosts.system import commands
 
 
 class WireFault(Exception):
-    """What arrived is no value of ours."""
+    """A request or response violates the agent protocol, or the agent raised an unexpected error."""
 
 
 def encode(value: Any) -> Any:
-    """A value as JSON can carry it. Raises TypeError for one that cannot travel."""
+    """Convert a call's arguments to JSON values with type tags. Raises TypeError for an unsupported type."""
     if value is None or isinstance(value, (bool, int, float, str)):
         return value
     if isinstance(value, (list, tuple)):
@@ -42,7 +42,7 @@ def encode(value: Any) -> Any:
         kind = type(value)
         fields = {field.name: encode(getattr(value, field.name)) for field in dataclasses.fields(value)}
         return {"class": f"{kind.__module__}:{kind.__qualname__}", "fields": fields}
-    raise TypeError(f"a {type(value).__name__} cannot be sent to a host")
+    raise TypeError(f"cannot send a value of type {type(value).__name__} to a host")
 
 
 def decode(data: Any) -> Any:
@@ -87,7 +87,7 @@ def encode_result(value: Any) -> Any:
 
 
 def encode_error(err: BaseException) -> dict[str, Any]:
-    """What went wrong on a host, so that :func:`raise_error` raises the same here."""
+    """Encode an exception on a host, so that :func:`raise_error` can raise it again on the operator's machine."""
     if isinstance(err, OSError):
         return {"os": [err.errno, err.strerror, _text(err.filename), _text(err.filename2)]}
     if isinstance(err, EtcdFileError):
@@ -100,7 +100,7 @@ def encode_error(err: BaseException) -> dict[str, Any]:
 
 
 def _errno_of(err: BaseException | None) -> int | None:
-    """Return the errno behind an error. A traceback does not travel, and the survey classifies errors by it."""
+    """Return the errno in an error's chain of causes. The survey classifies errors by it, and the chain is not sent."""
     while err is not None and not isinstance(err, OSError):
         if isinstance(err, commands.ProgramError) and commands.reports_denied(err.detail):
             return errno.EACCES
@@ -113,45 +113,48 @@ def _text(name: Any) -> str | None:
 
 
 def raise_error(data: Any) -> None:
-    """Raise what :func:`encode_error` was given; anything that is not understood is a WireFault."""
+    """Raise the exception that :func:`encode_error` encoded. Raises ProtocolError if ``data`` is not recognized."""
     try:
         err = _error_of(*next(iter(data.items())))
     except (AttributeError, StopIteration, TypeError, ValueError, IndexError) as fault:
-        raise WireFault("an error of no kind that is known") from fault
+        raise WireFault("the host sent a malformed error response") from fault
     raise err
 
 
 _MOST_SAID = 10_000
-"""So many characters of a message are kept."""
+"""The maximum number of characters kept from each string in a host's error."""
 
 
-def _error_of(kind: str, told: Any) -> Exception:
+def _error_of(kind: str, payload: Any) -> Exception:
     if kind == "os":
-        number, text, name, other = told
+        number, text, name, second_name = payload
         if number is None:
             return OSError(_said(text or name))
-        return OSError(int(number), _said(text), name and _said(name), None, other and _said(other))
+        return OSError(int(number), _said(text), name and _said(name), None, second_name and _said(second_name))
     if kind == "program":
-        name, argv, what, detail = told
-        kinds: list[type[commands.ProgramError]] = [commands.ProgramError, *commands.ProgramError.__subclasses__()]
-        found = next((one for one in kinds if one.__name__ == name), commands.ProgramError)
-        return _expected(found, [_said(word) for word in argv], _said(what), _said(detail))
+        name, argv, outcome, detail = payload
+        error_types: list[type[commands.ProgramError]] = [
+            commands.ProgramError,
+            *commands.ProgramError.__subclasses__(),
+        ]
+        error_type = next((candidate for candidate in error_types if candidate.__name__ == name), commands.ProgramError)
+        return _expected(error_type, [_said(word) for word in argv], _said(outcome), _said(detail))
     if kind == "file":
-        path, why, code = map(_said, told)
-        return _expected(EtcdFileError, path, why, code if code in get_args(FileErrorCode) else "failed")
+        path, reason, code = map(_said, payload)
+        return _expected(EtcdFileError, path, reason, code if code in get_args(FileErrorCode) else "failed")
     if kind == "ours":
-        message, hint, changed, number = told
+        message, hint, changed, number = payload
         err = RequorumError(_said(message), hint=_said(hint), changed=_said(changed))
         if isinstance(number, int):
             err.__cause__ = OSError(number, "")
         return err
-    return WireFault(f"on the host: {_said(told)}")
+    return WireFault(f"unexpected error on the host: {_said(payload)}")
 
 
 def _expected(kind: type[Exception], *args: Any) -> Exception:
-    """An error that is a RequorumError as well: whoever calls a host is ready for that, whatever the call."""
-    made: Exception = type(kind.__name__, (kind, RequorumError), {})(*args)
-    return made
+    """Return an exception that is both a ``kind`` and a RequorumError, which every caller of a host handles."""
+    error: Exception = type(kind.__name__, (kind, RequorumError), {})(*args)
+    return error
 
 
 def _said(text: Any) -> str:

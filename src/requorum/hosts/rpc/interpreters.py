@@ -1,7 +1,8 @@
-"""Choose the Python that runs the agent on a host.
+"""Choose the Python interpreter that runs the agent on a host.
 
-An unsuitable interpreter exits with 97 before it reads its input, and the same session tries the next one. A broken interpreter
-may have consumed the input, so the session ends and the next login leaves it out. With none left, the host's shell does the work.
+An unsuitable interpreter exits with status 97 before reading any input, and the same session tries the next one. A
+broken interpreter may have consumed the input, so the session ends and the next login skips it. If no interpreter
+remains, requorum uses the shell fallbacks.
 """
 
 import contextlib
@@ -16,19 +17,19 @@ _MAX_BANNER_LINES = 50
 
 
 class Interpreters:
-    """The interpreters that are still worth trying on one host. ``rejection`` says why the first was rejected."""
+    """The remaining Python candidates on one host. ``rejection`` is the reason for the first rejection, if any."""
 
     def __init__(self, configured: str) -> None:
         self.candidates = [*dict.fromkeys(filter(None, (configured, *_USUAL)))]
         self.rejection = ""
 
     def note(self, line: str) -> None:
-        """Remember the reason if a line of standard error comes from an unsuitable interpreter."""
+        """Record the rejection reason if this line of standard error comes from an unsuitable interpreter."""
         if line.startswith(_UNSUITABLE):
             self.rejection = self.rejection or line.removeprefix(_UNSUITABLE)
 
     def drop_broken(self, stderr: str) -> bool:
-        """Drop the interpreter that ended a session before the agent started. Return False if something else ended it."""
+        """Remove the candidate that crashed before the agent started. Return False if ``stderr`` shows no such crash."""
         lines = [line.strip() for line in stderr.splitlines() if line.strip()]
         for position, line in enumerate(lines):
             if (match := _EXITED.fullmatch(line)) and match[1] in self.candidates:
@@ -40,7 +41,10 @@ class Interpreters:
 
 
 def read_greeting(stdout: IO[bytes]) -> tuple[dict[str, Any], str]:
-    """Return the first JSON object of a session (empty if none) and the last other line, which a wrapper may have printed."""
+    """Return a session's first JSON object and the last line printed before it, such as a wrapper's banner.
+
+    The object is empty if the session prints none.
+    """
     banner = ""
     for _ in range(_MAX_BANNER_LINES):
         if not (line := stdout.readline(4096).decode(errors="replace")):

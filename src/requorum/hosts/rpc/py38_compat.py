@@ -1,7 +1,7 @@
-"""Values on an old Python: before 3.10 a dataclass knows neither ``slots`` nor ``kw_only``.
+"""Make ``dataclass`` accept ``slots`` and ``kw_only`` before Python 3.10. The agent imports this module first.
 
-Imported before anything else on a host. Slots are left out there; keyword-only fields may then stand in any order, so
-those without a default get one that nobody uses: every value is built with all its fields.
+``slots`` is ignored. With ``kw_only``, a required field may follow an optional one, which older versions reject.
+Required fields therefore get a default of None. It is never used, because callers always pass those fields.
 """
 
 from __future__ import annotations
@@ -14,14 +14,14 @@ _plain = dataclasses.dataclass
 
 
 def _dataclass(cls: Any = None, *, slots: bool = False, kw_only: bool = False, **options: Any) -> Any:
-    def make(cls: Any) -> Any:
+    def decorate(cls: Any) -> Any:
         if kw_only:
             for name in vars(cls).get("__annotations__", {}):
                 if name not in vars(cls):
                     setattr(cls, name, None)
         return _plain(cls, **options)
 
-    return make if cls is None else make(cls)
+    return decorate if cls is None else decorate(cls)
 
 
 if sys.version_info < (3, 10):

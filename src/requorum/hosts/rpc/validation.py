@@ -1,7 +1,7 @@
-"""What a host answers is what was asked for, and no more than this machine can hold.
+"""Limit the size of a host's responses and check their types.
 
-An agent is our own code, but whoever has taken over its host may say anything in its place. So an answer is bounded before it is
-read, and every value in it has the type that the function promises: what is made of it here never meets another.
+A compromised host can send anything in place of the agent. Each response is therefore size-checked before it is parsed,
+and must match the return type of the function that was called.
 """
 
 import functools
@@ -12,14 +12,14 @@ from typing import IO, Any
 from requorum.hosts.rpc.codec import WireFault
 
 MOST_BYTES = 64 << 20
-"""The largest that are meant to come are the hashes of a db's keys, 11 bytes for each: of six million."""
+"""The maximum size of a response. The largest valid one is a db's key hashes: six million keys fit, at 11 bytes each."""
 MOST_VALUES = 4_000_000
-"""Small values take some hundred times the room in memory that they took on the way."""
-TOO_MUCH = "it answers with more than it can have to say"
+"""The maximum number of JSON values in a response. A small value can take hundreds of times more memory once parsed."""
+TOO_MUCH = "the response exceeds the size limit"
 
 
 def read_line(stream: IO[bytes]) -> bytes:
-    """The next answer, empty at the end; raises WireFault for one that is too large."""
+    """Read the next response, or empty bytes at the end of the stream. Raises ProtocolError if it is too large."""
     line = stream.readline(MOST_BYTES + 1)
     if len(line) > MOST_BYTES or sum(map(line.count, (b",", b"[", b"{"))) > MOST_VALUES:
         raise WireFault(TOO_MUCH)
@@ -27,7 +27,7 @@ def read_line(stream: IO[bytes]) -> bytes:
 
 
 def read_all(stream: IO[bytes]) -> bytes:
-    """All that a program says; raises WireFault where that is too much."""
+    """Read a script's entire output. Raises ProtocolError if it is too large."""
     raw = stream.read(MOST_BYTES + 1)
     if len(raw) > MOST_BYTES:
         raise WireFault(TOO_MUCH)
