@@ -1,8 +1,8 @@
-"""A host that has no Python: what is done there is done by plain shell and coreutils, over the same ssh.
+"""Run host functions with a POSIX shell and coreutils on a host that has no usable Python.
 
-A function of ours that acts on a host has a counterpart here, or is made of such functions (then it runs on this machine,
-and each of its parts there), or cannot be done on such a host, which is then said. Files are read whole; what reads
-etcd's files in depth is the survey's (:mod:`requorum.survey.member.shell_fallback`).
+:data:`SHELL_FALLBACKS` maps each supported function to its shell implementation. A composite function runs on this
+machine and forwards its primitive calls to the host. Any other function raises an error. The fallbacks that parse
+etcd's files are in :mod:`requorum.survey.member.shell_fallback`.
 """
 
 import contextlib
@@ -49,13 +49,13 @@ MISSING, EXISTS, DENIED = 44, 45, 49
 """The exit statuses with which a script reports ENOENT, EEXIST and EACCES."""
 _NOTE = {MISSING: errno.ENOENT, EXISTS: errno.EEXIST, DENIED: errno.EACCES}
 MUST_BE_READABLE = shell_scripts.load("hosts/shell/scripts/require_readable.sh")
-"""Exits with MISSING or DENIED unless the file or directory ``$1`` can be read."""
+"""A script prefix that exits with MISSING or DENIED unless the file or directory ``$1`` is readable."""
 
 
 def tag_of(connection: str, held: Collection[str] = ()) -> str:
-    """Return the tag for a connection's processes: its id, a colon, and a digest of each path that it holds.
+    """Return the tag for a connection's processes: the connection id, a colon, and a digest of each locked path.
 
-    Without an agent nothing can keep a file locked, so the tags show who holds what.
+    Without an agent, no process can keep a file locked. Connections read each other's tags instead.
     """
     return f"{connection}:{','.join(_digests(held))}"
 
@@ -65,9 +65,10 @@ def _digests(paths: Collection[str]) -> list[str]:
 
 
 class Shell:
-    """One such host. Calls may come from any thread. Scripts run in ``shells``; without those, each is a session of its own.
+    """A thread-safe connection to a host without Python.
 
-    ``overran``: something did not end in time, and may go on there: before anything else is done it must be waited for.
+    Scripts run in the persistent ``shells`` if given, and otherwise in one ssh session each. ``timed_out`` is set if a
+    script timed out and may still be running. The owner must then wait for that script before starting other work.
     """
 
     local = False
@@ -82,21 +83,22 @@ class Shell:
         self.overran = False
 
     def call(self, function: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
-        """Do there what a function does; RequorumError where that needs a Python."""
-        twin: Any = SHELL_FALLBACKS.get(function)
-        if twin is not None:
-            result: T = twin(self, *args, **kwargs)
+        """Run a function through the shell fallbacks. Raises RequorumError if the function needs Python on the host."""
+        fallback: Any = SHELL_FALLBACKS.get(function)
+        if fallback is not None:
+            result: T = fallback(self, *args, **kwargs)
             return result
         if not timeouts.is_composite(function):
             raise RequorumError(
-                f"{self.name}: {function.__name__.replace('_', ' ')} needs a Python there, and it has none",
-                hint="install python3 on it, or let another host do it",
+                f"{self.name}: the operation '{function.__name__.replace('_', ' ')}' needs Python, but the host "
+                "has no usable Python",
+                hint="install python3 on the host, or use a different host",
             )
         with timeouts.on(self):
             return function(*args, **kwargs)
 
     def sh(self, script: str, *words: object, data: bytes = b"", seconds: float = 120.0) -> tuple[int, bytes, str]:
-        """Run a script; returns its status, its output, and the end of what it said."""
+        """Run a script, and return its exit status, its output and the end of its standard error."""
         texts = [os.fspath(word) if isinstance(word, Path) else str(word) for word in words]
         try:
             return (self._shells.run if self._shells else self._run_once)(script, texts, data, seconds)
@@ -113,7 +115,7 @@ class Shell:
             with contextlib.suppress(OSError):
                 session.stdin.write(data)
                 session.stdin.close()
-            out = validation.read_all(session.stdout)
+            stdout = validation.read_all(session.stdout)
             status = session.end(5)
         except codec.WireFault:
             session.process.kill()
@@ -124,53 +126,53 @@ class Shell:
         if status in (255, -signal.SIGKILL):
             kind = Lost if status == 255 else Overran
             raise kind(f"{self.name}: the connection dropped: {session.said()[-200:]}", hosts=(self.name,))
-        return status, out, session.said()
+        return status, stdout, session.said()
 
     def do(self, script: str, *words: object, data: bytes = b"", seconds: float = 120.0) -> str:
-        """Run a script that must succeed; raises OSError with what it said."""
-        status, out, err = self.sh(script, *words, data=data, seconds=seconds)
+        """Run a script and return its output. Raises OSError with the script's error message if it fails."""
+        status, stdout, err = self.sh(script, *words, data=data, seconds=seconds)
         if status:
             number = _NOTE.get(status, errno.EIO)
             text = os.strerror(number) if status in _NOTE else err.splitlines()[-1] if err else f"status {status}"
             raise OSError(number, text, str(words[0]) if words else None)
-        return out.decode(errors="replace")
+        return stdout.decode(errors="replace")
 
     def hold(self, path: str) -> None:
-        """The connection that carries this waits for what others left behind."""
+        """Do nothing, because the ssh connection that owns this shell handles locking."""
 
     def wait_for_others(self, tag: str, tell: Callable[[str], object] = str, paths: Collection[str] = ()) -> None:
-        """Wait until no process is left of another connection than ``tag``'s that holds one of ``paths`` (:func:`tag_of`).
+        """Wait until no process of another connection holds any of ``paths``. ``tag`` identifies this connection.
 
-        A tag of version 0.2.0 does not show what it holds, so it is always waited for.
+        Tags set by requorum 0.2.0 do not list their paths, so those processes are always waited for.
         """
         flock.wait(self.name, lambda: self._other(tag, paths), tell)
 
     def show_tag_while(self, pid: int) -> None:
-        """Keep a process with the current tag alive for as long as ``pid``, so that others see it between two scripts too."""
+        """Keep a tagged process running as long as ``pid`` runs, so that the locks stay visible between scripts."""
         self.do('sh -c "$1" requorum-hold "$2" </dev/null >/dev/null 2>&1 &', _script("keep_tag_visible"), pid)
 
     def _other(self, tag: str, paths: Collection[str]) -> Worker | None:
-        """What is at work there over another connection, if it does not end at once."""
-        said = self.do(
+        """Return a process of another connection that still holds one of ``paths`` after a short wait, or None."""
+        output = self.do(
             _script("find_lock_holder"), tag.partition(":")[0], int(flock.TRY_SECONDS), " ".join(_digests(paths))
         ).strip()
-        if not said:
+        if not output:
             return None
-        pid, seconds, doing = f"{said} ".split(" ", 2)  # a process that is ending has no command line
-        return Worker(pid=int(pid), doing=doing.strip(), seconds=float(seconds))
+        pid, seconds, command = f"{output} ".split(" ", 2)  # an exiting process has no command line
+        return Worker(pid=int(pid), doing=command.strip(), seconds=float(seconds))
 
     def read_from(self, path: str, offset: int) -> "contextlib.AbstractContextManager[IO[bytes]]":
-        """A file's bytes from an offset on."""
+        """Open a file on the host for reading, starting at byte ``offset``."""
         if self._shells:
             return self._shells.read_from(path, offset)
         return client.read_from(self._opener, self.name, path, offset)
 
     def append_to(self, path: str) -> "contextlib.AbstractContextManager[IO[bytes]]":
-        """A file to append to."""
+        """Open a file on the host for appending."""
         return client.append_to(self._opener, self.name, path)
 
     def close(self) -> None:
-        """End the open shells. Whoever opens the sessions ends the connection."""
+        """Close the persistent shells. The underlying ssh connection is left for its owner to close."""
         if self._shells:
             self._shells.close()
 
@@ -182,25 +184,25 @@ def _script(name: str) -> str:
 def _run(
     host: Shell, argv: Sequence[Any], *, seconds: float, env: Any = None, cwd: str | None = None, **_: bool
 ) -> Completed:
-    words = [os.fspath(word) for word in argv]
-    # Variables may hold secrets, so they travel on standard input: every user of the host can read a command line.
+    args = [os.fspath(word) for word in argv]
+    # Send the variables on standard input: they may contain secrets, and any user on the host can read a command line.
     exports = shlex.join(["export", *(f"{key}={value}" for key, value in env.items())]) if env else ""
-    command = ["sh", "-c", 'eval "$(cat)" && exec "$@" </dev/null', "sh", *words] if env else words
+    command = ["sh", "-c", 'eval "$(cat)" && exec "$@" </dev/null', "sh", *args] if env else args
     arguments = (cwd or "/", f"{seconds:.1f}", "yes" if env else "", f"PATH={commands.PATH}", *command)
-    status, out, err = host.sh(_script("run"), *arguments, data=os.fsencode(exports), seconds=seconds + 30)
+    status, stdout, err = host.sh(_script("run"), *arguments, data=os.fsencode(exports), seconds=seconds + 30)
     if status == 124:
-        raise commands.TimedOut(words, f"did not end within {seconds:.0f} s", err)
+        raise commands.TimedOut(args, f"timed out after {seconds:.0f} s", err)
     if status in (126, 127):
-        raise commands.NotFound(words, f"cannot be run: {err or 'it is not there'}")
-    if 128 < status <= 128 + 64:  # Linux's SIGRTMAX, whatever this machine runs
-        raise commands.Killed(words, f"was killed by signal {status - 128}", err)
+        raise commands.NotFound(args, f"could not be started: {err or 'not found'}")
+    if 128 < status <= 128 + 64:  # 64 is SIGRTMAX on Linux; this machine's value may differ
+        raise commands.Killed(args, f"was killed by signal {status - 128}", err)
     if status:
-        raise commands.ExitedNonZero(words, f"failed with status {status}", err or out.decode(errors="replace"))
-    return Completed(out=out.decode(errors="replace"), err=err)
+        raise commands.ExitedNonZero(args, f"failed with status {status}", err or stdout.decode(errors="replace"))
+    return Completed(out=stdout.decode(errors="replace"), err=err)
 
 
-def _which(host: Shell, name: str, folders: Sequence[Any]) -> Path | None:
-    path = host.do(_script("find_executable"), name, *folders).strip()
+def _which(host: Shell, name: str, directories: Sequence[Any]) -> Path | None:
+    path = host.do(_script("find_executable"), name, *directories).strip()
     return Path(path) if path else None
 
 
@@ -212,11 +214,11 @@ def _read_file(host: Shell, path: Path) -> bytes:
 
 
 def _read_begin(host: Shell, path: Path, size: int) -> bytes:
-    status, out, err = host.sh(_script("read_head"), path, size)
+    status, stdout, err = host.sh(_script("read_head"), path, size)
     if status:
         number = _NOTE.get(status, errno.EINVAL)
         raise OSError(number, os.strerror(number) if status in _NOTE else err or "not a regular file", str(path))
-    return out
+    return stdout
 
 
 def _names_in(host: Shell, path: Path) -> list[str]:
@@ -224,8 +226,8 @@ def _names_in(host: Shell, path: Path) -> list[str]:
 
 
 def _unresolved(host: Shell, names: Sequence[str]) -> tuple[str, ...]:
-    lost = host.do(_script("find_unresolvable"), int(net.RESOLVE_SECONDS), *names).split()
-    return tuple(name for name in names if name in lost)
+    unresolvable = host.do(_script("find_unresolvable"), int(net.RESOLVE_SECONDS), *names).split()
+    return tuple(name for name in names if name in unresolvable)
 
 
 def _local(host: Shell, names: Sequence[str]) -> tuple[str, ...]:
@@ -238,14 +240,14 @@ def _append(host: Shell, path: Path, raw: bytes) -> bool:
 
 
 def _reserve(host: Shell, path: Path, size: int) -> None:
-    status, out, said = host.sh(_script("reserve"), path, size)
-    if status and b"not supported" not in out:
-        number = errno.ENOSPC if b"No space" in out else errno.EIO
-        raise OSError(number, said or commands.last_line(out.decode(errors="replace")), str(path))
+    status, stdout, err = host.sh(_script("reserve"), path, size)
+    if status and b"not supported" not in stdout:
+        number = errno.ENOSPC if b"No space" in stdout else errno.EIO
+        raise OSError(number, err or commands.last_line(stdout.decode(errors="replace")), str(path))
 
 
-def _holders(host: Shell, folders: list[Path]) -> tuple[Holder, ...]:
-    lines = [line.partition(" ") for line in host.do(_script("find_holders"), *folders).splitlines()]
+def _holders(host: Shell, directories: list[Path]) -> tuple[Holder, ...]:
+    lines = [line.partition(" ") for line in host.do(_script("find_holders"), *directories).splitlines()]
     return tuple(Holder(pid=int(pid), command=command.strip(), locks=False, ports=()) for pid, _, command in lines)
 
 
@@ -260,15 +262,15 @@ def _commands(host: Shell) -> tuple[processes.Command, ...]:
     lines = [line.split(" ", 2) for line in host.do(_script("list_processes")).split("\n") if line[:1].isdigit()]
     return tuple(
         processes.Command(
-            pid=int(pid), words=tuple(words.replace("\x1e", "\n").rstrip("\x1f").split("\x1f")), on_host=on_host == "1"
+            pid=int(pid), words=tuple(args.replace("\x1e", "\n").rstrip("\x1f").split("\x1f")), on_host=on_host == "1"
         )
-        for pid, on_host, words in lines
+        for pid, on_host, args in lines
     )
 
 
-def _remove_run(host: Shell, folder: Path, data_dir: Path, wal_dir: Path) -> tuple[str, ...]:
+def _remove_run(host: Shell, directory: Path, data_dir: Path, wal_dir: Path) -> tuple[str, ...]:
     names = (" ".join(cleanup.TREES), ownfiles.FILES, ownfiles.FOLDERS, ownfiles.WAL)
-    return tuple(sorted(host.do(_script("remove_run"), folder, data_dir, wal_dir, *names, seconds=600).splitlines()))
+    return tuple(sorted(host.do(_script("remove_run"), directory, data_dir, wal_dir, *names, seconds=600).splitlines()))
 
 
 def _name_regex(wal: bool, others: bool = False) -> str:
@@ -276,12 +278,12 @@ def _name_regex(wal: bool, others: bool = False) -> str:
     return "[^/]*" if others else ownfiles.WAL if wal else ownfiles.SNAP
 
 
-def _list_sizes(host: Shell, folder: Path, *, log: bool) -> tuple[str, ...]:
-    return tuple(host.do(_script("list_sizes"), folder, _name_regex(log)).splitlines())
+def _list_sizes(host: Shell, directory: Path, *, log: bool) -> tuple[str, ...]:
+    return tuple(host.do(_script("list_sizes"), directory, _name_regex(log)).splitlines())
 
 
-def _break_hard_links(host: Shell, folder: Path, work: Path, *, log: bool) -> int:
-    return int(host.do(_script("break_hard_links"), folder, work, _name_regex(log), seconds=3600))
+def _break_hard_links(host: Shell, directory: Path, work: Path, *, log: bool) -> int:
+    return int(host.do(_script("break_hard_links"), directory, work, _name_regex(log), seconds=3600))
 
 
 def _move(host: Shell, source: Path, target: Path, work: Path, *, log: bool, others: bool = False) -> int:
@@ -296,8 +298,8 @@ def _difference(host: Shell, source: Path, copied: Path, *, log: bool) -> str:
     return host.do(_script("find_difference"), source, copied, _name_regex(log), seconds=3600).strip()
 
 
-def _put_in(host: Shell, tree: Path, folder: Path, displaced: Path | None = None) -> None:
-    host.do(_script("install_tree"), tree, folder, displaced or "", seconds=600)
+def _put_in(host: Shell, tree: Path, directory: Path, displaced: Path | None = None) -> None:
+    host.do(_script("install_tree"), tree, directory, displaced or "", seconds=600)
 
 
 def _size_if_there(host: Shell, path: Path) -> int:
@@ -305,8 +307,8 @@ def _size_if_there(host: Shell, path: Path) -> int:
 
 
 def _newest_aside(host: Shell, path: Path) -> Path:
-    found = host.do(_script("locate_config"), path)
-    return Path(found.strip()) if found.strip() else path
+    output = host.do(_script("locate_config"), path)
+    return Path(output.strip()) if output.strip() else path
 
 
 def _answers(host: Shell, url: str, seconds: float = net.ANSWER_SECONDS) -> bool:
@@ -325,7 +327,7 @@ SHELL_FALLBACKS: dict[Callable[..., Any], Callable[..., Any]] = {
     net.clock: lambda host: float(host.do("date +%s.%N")),
     net.metrics: lambda host, url, ca, cert, key: _no_http(f"{url}/metrics"),
     net.healthy: lambda host, url, ca, cert, key: _no_http(f"{url}/health"),
-    net.ready: lambda host, url: "" if _answers(host, url) else f"nothing listens at {url}",
+    net.ready: lambda host, url: "" if _answers(host, url) else f"nothing is listening at {url}",
     net.answers: _answers,
     net.unresolved: _unresolved,
     net.local: _local,
@@ -341,7 +343,9 @@ SHELL_FALLBACKS: dict[Callable[..., Any], Callable[..., Any]] = {
     files.write_durably: lambda host, path, data, mode=0o600: host.do(
         _script("write_durably"), path, f"{mode:o}", data=data
     ),
-    files.write_like: lambda host, path, data, like: host.do(_script("write_with_metadata"), path, like, data=data),
+    files.write_like: lambda host, path, data, reference: host.do(
+        _script("write_with_metadata"), path, reference, data=data
+    ),
     files.create_exclusively: lambda host, path, data: (
         host.do(_script("create_exclusively"), path, data=data).strip() == "yes"
     ),
@@ -351,7 +355,7 @@ SHELL_FALLBACKS: dict[Callable[..., Any], Callable[..., Any]] = {
     files.keep_aside: lambda host, path, run: host.do(_script("keep_original"), path, run),
     files.put_back: lambda host, path, run: host.do(_script("restore_original"), path, run),
     files.remove_made: lambda host, path: host.do(_script("remove_created"), path, seconds=600),
-    files.remove_if_empty: lambda host, folder: host.do('rmdir -- "$1" 2>/dev/null; exit 0', folder),
+    files.remove_if_empty: lambda host, directory: host.do('rmdir -- "$1" 2>/dev/null; exit 0', directory),
     cleanup.remove_run: _remove_run,
     member_files.move: _move,
     member_files.copy: _copy,
@@ -360,19 +364,19 @@ SHELL_FALLBACKS: dict[Callable[..., Any], Callable[..., Any]] = {
     member_files.sizes_of: _list_sizes,
     member_files.part_from_others: _break_hard_links,
     member_files.locked: lambda host, paths: host.do(_script("find_immutable"), *paths),
-    member_files.trial: lambda host, folder, kept, room: host.do(
-        _script("probe_set_aside"), folder, kept, room, seconds=600
+    member_files.trial: lambda host, directory, aside_dir, size: host.do(
+        _script("probe_set_aside"), directory, aside_dir, size, seconds=600
     ).strip(),
-    mounts.own_tree_like: lambda host, path, like: host.do(_script("copy_ownership"), path, like),
+    mounts.own_tree_like: lambda host, path, reference: host.do(_script("copy_ownership"), path, reference),
     mounts.sync_tree: lambda host, path: host.do('exec sync -f -- "$1"', path, seconds=600),
     files.sha256_of: lambda host, path: host.do('sha256sum -- "$1" | cut -d" " -f1', path, seconds=1800).strip(),
     files.size_of: lambda host, path: int(host.do(_script("read_size"), path)),
     files.size_if_there: _size_if_there,
-    files.finish_part: lambda host, part, target, sha256, found="": (
+    files.finish_part: lambda host, part, target, sha256, known_sha256="": (
         host.do(_script("finish_transfer"), part, target, sha256, seconds=1800).strip() == "yes"
     ),
     files.free_bytes: lambda host, path: int(host.do(_script("measure_free_space"), path)),
-    files.may_write: lambda host, folder, user: host.do(_script("check_writable"), folder, user).strip() == "yes",
+    files.may_write: lambda host, directory, user: host.do(_script("check_writable"), directory, user).strip() == "yes",
     append_only.append_durably: _append,
     append_only.append_if_there: _append,
     append_only.reserve: _reserve,
@@ -384,4 +388,4 @@ SHELL_FALLBACKS: dict[Callable[..., Any], Callable[..., Any]] = {
     cri.refuses: lambda host, socket: host.do('[ -S "$1" ] || echo no', socket) != "",
     processes.signal_to: lambda host, pid, number: host.do('kill -"$2" "$1" 2>/dev/null; exit 0', pid, int(number)),
 }
-"""What a function of ours is on such a host."""
+"""The shell implementation of each host function. It takes a :class:`Shell`, followed by the function's own arguments."""

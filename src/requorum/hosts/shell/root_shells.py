@@ -1,7 +1,8 @@
-"""Root shells that stay open on a host without Python, so that a script costs no login and no sudo call.
+"""Keep root shells open on a host without Python, to avoid a login and a sudo call for every script.
 
-A shell runs one script at a time and writes no file. A request is three lines (a random mark, the size of the input, the
-command) followed by the input. The answer is the output, the mark, the status, the end of standard error, and the mark again.
+Each shell runs one script at a time and writes no files. A request consists of three lines (a random mark, the input
+size and the command), followed by the input. A response consists of the output, the mark, the exit status, the end of
+standard error, and the mark again.
 """
 
 import contextlib
@@ -29,14 +30,15 @@ _ERROR_LINES = 50
 
 
 class Overran(Lost):
-    """a script did not end in time, and may still be running on the host"""
+    """A script timed out and may still be running on the host."""
 
 
 class RootShells:
-    """The open shells of one host. Calls may come from any thread.
+    """A thread-safe pool of root shells on one host.
 
-    A call that finds every shell busy waits for as long as the last one took to open, and then opens another. So a slow sudo is
-    called rarely, and a long script does not hold up the others. ``tag`` returns the value of :data:`openssh.TAG` for a script.
+    If every shell is busy, a call waits as long as the last shell took to open, and then opens another. This keeps slow
+    sudo calls rare without letting a long script block the others. ``tag`` returns the session tag to set for each
+    script.
     """
 
     def __init__(self, name: str, opener: Opener, tag: Callable[[], str] = str) -> None:
@@ -50,31 +52,32 @@ class RootShells:
         self._patience = LEAST_PATIENCE_SECONDS
 
     def run(self, script: str, words: Sequence[str], data: bytes, seconds: float) -> tuple[int, bytes, str]:
-        """Run a script; return its status, its output and the end of its standard error.
+        """Run a script, and return its exit status, its output and the end of its standard error.
 
-        Raises Overran after ``seconds``, Lost if the connection drops, and WireFault if the output is too large.
+        Raises ScriptTimedOut after ``seconds``, ConnectionLost if the connection drops, and ProtocolError if the output
+        is too large.
         """
         session = self._take()
         deadline = time.monotonic() + seconds
         timer = client.killer(session, seconds)
-        answer = None
+        response = None
         try:
-            answer = self._send(session, script, words, data).rest()
+            response = self._send(session, script, words, data).rest()
         finally:
             timer.cancel()
-            overran = time.monotonic() >= deadline
-            self._release(session, reusable=answer is not None and not overran)
-        if answer is not None:
-            return answer
-        if overran:
-            raise Overran(f"{self._name}: a command did not end within {seconds:.0f} s", hosts=(self._name,))
+            timed_out = time.monotonic() >= deadline
+            self._release(session, reusable=response is not None and not timed_out)
+        if response is not None:
+            return response
+        if timed_out:
+            raise Overran(f"{self._name}: a command timed out after {seconds:.0f} s", hosts=(self._name,))
         raise self._dropped(session)
 
     @contextlib.contextmanager
     def read_from(self, path: str, offset: int) -> Iterator[IO[bytes]]:
-        """Stream a file's bytes from an offset on; raises RequorumError if that does not end well."""
+        """Stream a file, starting at byte ``offset``. Raises RequorumError if the transfer fails."""
         session = self._take()
-        answer = None
+        response = None
         try:
             output = self._send(session, client.READ_FROM, [path, str(offset + 1)], b"")
             with io.BufferedReader(output) as stream:
@@ -82,21 +85,21 @@ class RootShells:
             timer = client.killer(session, _END_SECONDS)
             try:
                 with contextlib.suppress(codec.WireFault):
-                    answer = output.rest()
+                    response = output.rest()
             finally:
                 timer.cancel()
         finally:
-            self._release(session, reusable=answer is not None)
-        status, _, errors = answer or (255, b"", session.said())
+            self._release(session, reusable=response is not None)
+        status, _, errors = response or (255, b"", session.said())
         if status:
-            raise RequorumError(f"{self._name}: the transfer ended with status {status}: {errors[-300:]}")
+            raise RequorumError(f"{self._name}: the transfer failed with status {status}: {errors[-300:]}")
 
     def prepare(self) -> None:
-        """Open a shell unless one is idle; raises Lost."""
+        """Ensure that an idle shell is available. Raises ConnectionLost if none can be opened."""
         self._release(self._take(), reusable=True)
 
     def close(self) -> None:
-        """End the idle shells now, and each busy one after its script. A later call opens a new one."""
+        """Close the idle shells now, and each busy shell when its script finishes. Later calls open new shells."""
         with self._changed:
             idle, self._idle = self._idle, []
             self._busy.clear()
@@ -104,9 +107,9 @@ class RootShells:
         for session in idle:
             session.end()
 
-    def _send(self, session: Session, script: str, words: Sequence[str], data: bytes) -> "_Answer":
+    def _send(self, session: Session, script: str, args: Sequence[str], data: bytes) -> "_Answer":
         mark = secrets.token_hex(16)
-        command = shlex.join(["env", f"{client.TAG}={self._tag()}", "sh", "-c", script, "sh", *words])
+        command = shlex.join(["env", f"{client.TAG}={self._tag()}", "sh", "-c", script, "sh", *args])
         with contextlib.suppress(OSError):
             session.stdin.write(f"{mark}\n{len(data)}\n{client.as_line(command)}\n".encode() + data)
             session.stdin.flush()
@@ -122,10 +125,10 @@ class RootShells:
                         self._busy.add(session)
                         return session
                     session.end()
-                left = began + self._patience - time.monotonic()
-                if not self._opening and (left <= 0 or not self._busy):
+                remaining = began + self._patience - time.monotonic()
+                if not self._opening and (remaining <= 0 or not self._busy):
                     break
-                self._changed.wait(None if self._opening else left)
+                self._changed.wait(None if self._opening else remaining)
             self._opening = True
         try:
             return self._open()
@@ -173,7 +176,7 @@ def _discard(session: Session) -> None:
 
 
 class _Answer(io.RawIOBase):
-    """Reads as the script's output: up to the first mark, or to where the connection dropped."""
+    """A stream of a script's output, which ends at the first mark or when the connection drops."""
 
     def __init__(self, stream: Any, mark: bytes) -> None:
         self._stream = stream
@@ -199,7 +202,7 @@ class _Answer(io.RawIOBase):
         return count
 
     def rest(self) -> tuple[int, bytes, str] | None:
-        """Return the status, the output that was not read yet, and standard error; None if the answer breaks off."""
+        """Return the exit status, the unread output and standard error, or None if the response is incomplete."""
         received, size = self._received, len(self._mark)
         while not (received.endswith(self._mark) and (end := received.find(self._mark)) < len(received) - size):
             if len(received) > validation.MOST_BYTES + 2 * _ERROR_BYTES:
