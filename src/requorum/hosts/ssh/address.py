@@ -1,4 +1,4 @@
-"""How a host is reached: this machine itself, or the operator's own ssh."""
+"""The connection settings of a host."""
 
 from __future__ import annotations
 
@@ -7,10 +7,11 @@ from dataclasses import dataclass
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Address:
-    """Where a host is, in the words of ssh. What is empty is left to the operator's ``ssh_config``.
+    """The ssh settings for a host. Empty fields default to the operator's ``ssh_config``.
 
-    ``local``: it is this machine. ``python``: the interpreter to try first. ``via``: a host that ssh goes through, for an
-    inventory that has one; the operator's ``ssh_config`` may have others.
+    - ``local``: whether the host is this machine, so that ssh is not used.
+    - ``python``: the interpreter to try first.
+    - ``via``: the bastion named in the inventory, if any. ``ssh_config`` may define other jump hosts.
     """
 
     host: str

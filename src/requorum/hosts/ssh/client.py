@@ -1,6 +1,7 @@
-"""The operator's own ``ssh``: its configuration, agents, jump hosts and known hosts hold, and none is ever weakened.
+"""Run commands through the operator's ``ssh`` client.
 
-One process for each host carries the agent and is the master of the connection; file streams go over the same one.
+The operator's configuration, ssh agents, jump hosts and known hosts all apply, and are never weakened. One ssh process
+per host runs requorum's agent and acts as the control master. File transfers share its connection.
 """
 
 import contextlib
@@ -21,74 +22,86 @@ from requorum.hosts.ssh.address import Address
 
 CONNECT_SECONDS = 10
 MARK = "#requorum"
-"""What stands before the real input and the real output: a password that nobody asked for, and what a login shell's own files
-print, is read past."""
+"""The line that marks the start of a command's input and output.
+
+Anything before it is skipped, such as a password that sudo did not ask for or the output of shell startup files.
+"""
 MOST_NOISE = 1 << 20
-"""So many bytes may stand before the output."""
+"""The maximum number of bytes to skip before a command's output starts."""
 TAG = "REQUORUM_SESSION"
 _ANY_SHELL = """sh -c 'IFS= read -r c; eval "exec $(printf %b "$c")"'"""
-"""What the login shell is given: every shell reads this alike (POSIX ones, fish, csh). The command itself is the first line of
-the input."""
+"""The command passed to the login shell, which reads the real command from the first line of input.
+
+POSIX shells, fish and csh all parse it the same way.
+"""
 _AS_ROOT = 'if [ "$(id -u)" = 0 ]; then exec "$@"; else exec env LC_ALL=C sudo {} -- "$@"; fi'
 _SKIP = f'while IFS= read -r line; do [ "$line" = "{MARK}" ] && break; done; echo "{MARK}"\n'
 
 READ_FROM = 'exec tail -c "+$2" -- "$1"'
 UNRESOLVED = "sudo: unable to resolve host"
-"""What sudo prints, in the C locale, after it has waited for DNS in vain."""
+"""The message that sudo prints in the C locale after a failed DNS lookup."""
 RESOLVE_HINT = "add the host's own name to its /etc/hosts"
+_BOOT_HINT = "if the host is still booting, add `--wait 10m` to wait for it"
 
 HINTS = (
     (
         "identification has changed",
-        "installed anew, or does somebody stand between? Compare the key on the host itself; only then: ssh-keygen -R HOST",
+        (
+            "the host may have been reinstalled, or the connection may be intercepted; verify the key on the host "
+            "itself, and only then run `ssh-keygen -R HOST`"
+        ),
     ),
-    ("host key verification failed", "type the same on a terminal: there you are asked about new host keys"),
-    ("permission denied", "is the right key in the agent (ssh-add -l), and the user right?"),
+    ("host key verification failed", "rerun the command in a terminal to review and accept new host keys"),
+    ("permission denied", "check the ssh user name, and run `ssh-add -l` to check that the right key is loaded"),
     # sudo and sudo-rs word these differently.
     (
         "a password is required|interactive authentication is required|interaction is required",
-        "sudo wants a password there: add --ask-become-pass",
+        "sudo on the host requires a password; add `--ask-become-pass`",
     ),
     (
         "incorrect password|sorry, try again|incorrect authentication attempt|authentication failed, try again",
-        "the sudo password is wrong there",
+        "the sudo password is incorrect for this host",
     ),
     (
         "you must have a tty",
-        "its sudoers has requiretty: add `Defaults:USER !requiretty` there, or log in as root",
+        (
+            "sudo on the host requires a terminal; add `Defaults:USER !requiretty` to its sudoers file, or log in "
+            "as root"
+        ),
     ),
     (
         "may not run |not allowed to execute|not in the sudoers file|afraid i can't do that",
-        "log in as a user who may become root there",
+        "log in as a user who is allowed to become root on the host",
     ),
-    ("could not resolve hostname", "is the name right in the inventory?"),
-    ("connection refused", "is it still booting? --wait 10m waits for it"),
-    ("timed out", "is it still booting? --wait 10m waits for it"),
-    ("no route to host", "is it still booting? --wait 10m waits for it"),
+    ("could not resolve hostname", "check the host name in the inventory"),
+    ("connection refused|timed out|no route to host", _BOOT_HINT),
     (UNRESOLVED, RESOLVE_HINT),
 )
-"""Patterns for the lower-cased error output, each with its hint. The first match counts."""
+"""Pairs of a pattern for the lowercased error output and its hint. The first match wins."""
 _CLOSED = re.compile(r"(kex|ssh)_exchange_identification: |Connection (closed|reset) by \S+ port ")
 _NO_ANSWER = re.compile(r"connect to host |timed out|stdio forwarding failed")
 _PERMANENT = re.compile(r"not found|no such file|authentication failures|unable to negotiate|prohibited")
 DROP_SECONDS = 2.5
-"""A server drops a login at once. A proxy that closes later has been waiting for the host: ARP gives up after 3 s."""
+"""The time within which a closed connection counts as dropped by the server.
+
+A server drops a login immediately. A proxy that closes later was waiting for a dead host, since ARP gives up after 3 s.
+"""
 
 
 class Dropped(Unreachable):
-    """a server closed the connection before the login, as sshd does beyond its MaxStartups"""
+    """A server closed the connection before the login, as sshd does when MaxStartups is exceeded."""
 
 
 class NoAnswer(Unreachable):
-    """the host's ssh port refused the connection, or did not answer"""
+    """The host's ssh port refused the connection or did not respond."""
 
 
 class CannotConnect(NoAnswer):
-    """ssh reached no sshd at all, not even a bastion's"""
+    """ssh could not reach any sshd, including that of a bastion."""
 
 
 def client_args(address: Address, control: Path, *, master: bool, first: Sequence[str] = ()) -> list[str]:
-    """``ssh`` with its options, and the destination. ``first``: options that go before all others."""
+    """Return the ``ssh`` command line for a host. The options in ``overrides`` take precedence over all others."""
     argv = ["ssh", "-T"]
     for option in (
         *first,
@@ -106,11 +119,11 @@ def client_args(address: Address, control: Path, *, master: bool, first: Sequenc
         argv += ["-o", option]
     if address.via:
         argv += ["-o", f"ProxyCommand={through(address.via)}"]
-    return [*argv, *_to(address), "-S", str(control), address.host]  # the operator's own -S would win otherwise
+    return [*argv, *_to(address), "-S", str(control), address.host]  # last, to override the operator's own -S
 
 
 def _to(address: Address) -> list[str]:
-    """The options that are a host's own."""
+    """Return the ssh arguments for a host's port, user, key and extra options."""
     port = ["-p", str(address.port)] if address.port else []
     user = ["-l", address.user] if address.user else []
     key = ["-i", os.path.expanduser(address.key)] if address.key else []
@@ -118,16 +131,18 @@ def _to(address: Address) -> list[str]:
 
 
 def through(bastion: Address) -> str:
-    """The command that reaches a host's ssh port through another host; ssh puts in which, and takes ``%%`` for a ``%``."""
+    """Return the ProxyCommand that connects through ``bastion``. Literal ``%`` signs are doubled, because ssh expands
+    them.
+    """
     options = ["-o", "BatchMode=yes", "-o", f"ConnectTimeout={CONNECT_SECONDS}", "-o", "LogLevel=ERROR"]
-    words = shlex.join([*options, *_to(bastion)]).replace("%", "%%")
-    return f"ssh {words} -W '[%h]:%p' {shlex.quote(bastion.host)}"
+    args = shlex.join([*options, *_to(bastion)]).replace("%", "%%")
+    return f"ssh {args} -W '[%h]:%p' {shlex.quote(bastion.host)}"
 
 
 def as_root(script: str, words: Sequence[str], *, password: bool, tag: str = "") -> str:
-    """The command line for a POSIX shell: a script that runs as root, its input and output starting behind the mark.
+    """Return a POSIX shell command that runs ``script`` as root. Its input and output start after :data:`MARK`.
 
-    ``tag`` is in the environment of all that it starts, so that what a dropped connection left at work can be found.
+    Every process of the script inherits ``tag`` in its environment, so it can be found if the connection drops.
     """
     sudo = "-k -S -p ''" if password else "-n"
     inner = ["env", "LC_ALL=C", f"{TAG}={tag}", "sh", "-c", _SKIP + script, "sh", *words]
@@ -135,14 +150,14 @@ def as_root(script: str, words: Sequence[str], *, password: bool, tag: str = "")
 
 
 def as_line(command: str) -> str:
-    """Return a command as one line, which ``printf %b`` turns back into it."""
+    """Escape a command so that it fits on one line. ``printf %b`` reverses the escaping."""
     return command.replace("\\", "\\\\").replace("\n", "\\n")
 
 
 class Session:
-    """A process on a host: input and output are open behind the mark, what it says on standard error is kept for errors.
+    """A command that runs on a host over ssh. The end of its standard error is kept for error messages.
 
-    ``on_error_line`` is called with each line of standard error, in another thread.
+    ``on_error_line`` is called from a background thread with each line of standard error.
     """
 
     def __init__(
@@ -159,10 +174,10 @@ class Session:
         except OSError as err:
             hints: dict[int | None, str] = {
                 errno.ENOENT: "install the OpenSSH client",
-                errno.EMFILE: "raise this machine's limit on open files (ulimit -n)",
-                errno.EAGAIN: "raise this machine's limit on processes (ulimit -u)",
+                errno.EMFILE: "raise this machine's limit on open files with `ulimit -n`",
+                errno.EAGAIN: "raise this machine's limit on processes with `ulimit -u`",
             }
-            raise Unreachable(f"ssh cannot be run: {err.strerror}", hint=hints.get(err.errno, "")) from err
+            raise Unreachable(f"cannot run ssh: {err.strerror}", hint=hints.get(err.errno, "")) from err
         self.started = False
         """Whether the command is known to have started on the host."""
         self._launched = self._last_error = time.monotonic()
@@ -170,7 +185,7 @@ class Session:
         self._on_error_line = on_error_line
         self._begun = False
         self._listener = Task(self._listen, daemon=True)
-        # After a wrong password sudo reads two more lines, and would wait for one that is missing.
+        # After a wrong password, sudo reads two more lines. Supply both so that it fails instead of hanging.
         attempts = [password, "#"] if password else []
         with contextlib.suppress(OSError):
             self.stdin.write("\n".join([as_line(command), *attempts, MARK, ""]).encode())
@@ -178,13 +193,13 @@ class Session:
 
     @property
     def stdin(self) -> IO[bytes]:
-        """The input."""
+        """The command's standard input."""
         assert self.process.stdin is not None
         return self.process.stdin
 
     @property
     def stdout(self) -> IO[bytes]:
-        """The output; the first time, waits for its begin."""
+        """The command's standard output. The first access blocks until the command starts or the session ends."""
         assert self.process.stdout is not None
         noise = 0
         while not self._begun and noise < MOST_NOISE:
@@ -205,7 +220,9 @@ class Session:
             timer.cancel()
 
     def failure(self, name: str, address: Address, output: str = "") -> Unreachable:
-        """Return the error for a session that has ended too early. ``output`` explains it if standard error is empty."""
+        """Return the error for a session that ended prematurely. ``output`` is used as the reason if standard error is
+        empty.
+        """
         errors = self.said() or output
         if self.started:
             return Unreachable(_message(name, errors), hint=hint_of(address, errors), hosts=(name,))
@@ -221,12 +238,12 @@ class Session:
                 self._on_error_line(line.decode(errors="replace").strip())
 
     def said(self) -> str:
-        """The last lines of standard error."""
+        """Return the last lines of standard error."""
         self._listener.wait(timeout=1)
         return b"".join(self._said).decode(errors="replace").strip()
 
     def end(self, seconds: float = 5.0) -> int:
-        """Close the input and wait; what does not end is killed. Returns the exit status."""
+        """Close standard input, wait for ssh to exit, and return its status. ssh is killed after ``seconds``."""
         with contextlib.suppress(OSError):
             self.stdin.close()
         try:
@@ -241,14 +258,14 @@ class Session:
 
 
 def killer(session: Session, seconds: float) -> threading.Timer:
-    """Kill a session that takes longer; cancel it when it has ended."""
+    """Start a timer that kills the session after ``seconds``. The caller must cancel it if the work finishes first."""
     timer = threading.Timer(seconds, session.process.kill)
     timer.start()
     return timer
 
 
 def login_error(name: str, address: Address, errors: str, seconds: float) -> Unreachable:
-    """Return the error for a login that failed after ``seconds`` with this error output."""
+    """Return the exception for a failed login, classified by its error output and by how long it took."""
     lowered = errors.lower()
     kind = Unreachable
     if _NO_ANSWER.search(lowered) and not _PERMANENT.search(lowered):
@@ -259,10 +276,10 @@ def login_error(name: str, address: Address, errors: str, seconds: float) -> Unr
 
 
 def _message(name: str, errors: str) -> str:
-    """Return the last line that names a cause. After a proxy's error, ssh adds only that the connection closed."""
+    """Return an error message from the last informative line, skipping ssh's generic "connection closed" lines."""
     lines = [line.strip() for line in errors.splitlines() if line.strip()]
     causes = [line for line in lines if not _CLOSED.match(line)]
-    return f"{name}: {(causes or lines or ['the connection ended without a word'])[-1]}"
+    return f"{name}: {(causes or lines or ['the connection closed without an error message'])[-1]}"
 
 
 def _known_hint(errors: str) -> str:
@@ -270,29 +287,29 @@ def _known_hint(errors: str) -> str:
 
 
 def login(address: Address) -> str:
-    """What a person types to log in to a host."""
-    way = f"ProxyCommand={through(address.via)}" if address.via else ""
-    pairs = (("-p", str(address.port or "")), ("-i", address.key), ("-o", way), ("-l", address.user))
+    """Return the ssh command that an operator can run to log in to a host."""
+    proxy = f"ProxyCommand={through(address.via)}" if address.via else ""
+    pairs = (("-p", str(address.port or "")), ("-i", address.key), ("-o", proxy), ("-l", address.user))
     return shlex.join(["ssh", *(word for pair in pairs if pair[1] for word in pair), *address.ssh_args, address.host])
 
 
 def hint_of(address: Address, said: str) -> str:
-    """What helps against what ssh, or sudo behind it, said of a host: by its address, as ssh may not know its name."""
+    """Return a hint for an ssh or sudo error. It uses the host's address, because ssh may not know the inventory name."""
     port = ["-p", str(address.port)] if address.port else []
-    by_hand = shlex.join(["ssh", *port, f"{address.user}@{address.host}" if address.user else address.host])
-    known = shlex.quote(f"[{address.host}]:{address.port}" if address.port not in (0, 22) else address.host)
-    return _known_hint(said).replace("HOST", known) or f"try it by hand: {by_hand}"
+    command = shlex.join(["ssh", *port, f"{address.user}@{address.host}" if address.user else address.host])
+    known_hosts_name = shlex.quote(f"[{address.host}]:{address.port}" if address.port not in (0, 22) else address.host)
+    return _known_hint(said).replace("HOST", known_hosts_name) or f"run `{command}` to test the connection"
 
 
 class Opener(Protocol):
-    """Starts a script on the host, as root, its input open."""
+    """A callable that starts a script as root on a host and returns its session."""
 
     def __call__(self, script: str, words: Sequence[str]) -> Session: ...
 
 
 @contextlib.contextmanager
 def read_from(opener: Opener, name: str, path: str, offset: int) -> Iterator[IO[bytes]]:
-    """A file's bytes from an offset on."""
+    """Open a remote file for reading, starting at byte ``offset``."""
     with stream(opener(READ_FROM, [path, str(offset + 1)]), name) as session:
         session.stdin.close()
         yield session.stdout
@@ -300,14 +317,14 @@ def read_from(opener: Opener, name: str, path: str, offset: int) -> Iterator[IO[
 
 @contextlib.contextmanager
 def append_to(opener: Opener, name: str, path: str) -> Iterator[IO[bytes]]:
-    """A file to append to, made with mode 0600."""
+    """Open a remote file for appending. A new file gets mode 0600."""
     with stream(opener('umask 077; exec cat >> "$1"', [path]), name) as session:
         yield session.stdin
 
 
 @contextlib.contextmanager
 def stream(session: Session, name: str) -> Iterator[Session]:
-    """A session for a file's bytes; raises RequorumError when it does not end well."""
+    """Yield a file transfer's session and close it afterward. Raises RequorumError if the remote command fails."""
     try:
         yield session
     except BaseException:
@@ -316,4 +333,4 @@ def stream(session: Session, name: str) -> Iterator[Session]:
         raise
     status = session.end(seconds=60)
     if status:
-        raise RequorumError(f"{name}: the transfer ended with status {status}: {session.said()[-300:]}")
+        raise RequorumError(f"{name}: the transfer failed with status {status}: {session.said()[-300:]}")

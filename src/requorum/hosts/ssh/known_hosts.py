@@ -1,7 +1,7 @@
-"""Host keys that nobody has recorded yet: asked about once, for all hosts, as ssh does for each.
+"""Ask the operator to accept unknown host keys together, instead of one host at a time.
 
-ssh itself says where it looks a key up (``ssh -G``), and fetches the keys, whatever the way to the hosts. No host is trusted by a
-key that the operator has not accepted.
+``ssh -G`` reports which known_hosts files apply, and ssh itself fetches the keys, so any proxy configuration works. A
+key is never trusted unless the operator accepts it.
 """
 
 import contextlib
@@ -28,7 +28,12 @@ _ENTRY = re.compile(r"\d+ (?P<print>\S+) .* \((?P<kind>[A-Z0-9-]+)\)")
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class _New:
-    """A host whose key ssh finds in no file, the ``file`` to record it in, the ``lines`` for that, and what to compare."""
+    """A host whose key is not in any known_hosts file.
+
+    - ``file``: the known_hosts file to add the key to.
+    - ``lines``: the entries to add.
+    - ``fingerprint``: the fingerprint for the operator to verify.
+    """
 
     name: str
     address: Address
@@ -38,32 +43,39 @@ class _New:
 
 
 def record(addresses: Mapping[str, Address], accept: Callable[[str], bool]) -> None:
-    """Let the operator compare the keys of hosts that ssh has never seen; what ``accept`` says yes to is recorded where ssh looks
-    for it. Hosts that others are reached through come first."""
+    """Pass the fingerprints of unknown hosts to ``accept``, and add their keys to known_hosts if it returns True.
+
+    Bastions are handled first, because the other hosts are reached through them.
+    """
     remote = {name: address for name, address in addresses.items() if not address.local}
-    ways = {address.via.host: address.via for address in remote.values() if address.via is not None}
-    for some in (ways, remote):
-        found = [
-            new for new in parallel_map(_unrecorded, some.items(), limit=process_limit(LOOKUPS)) if new is not None
+    bastions = {address.via.host: address.via for address in remote.values() if address.via is not None}
+    for group in (bastions, remote):
+        unknown = [
+            host for host in parallel_map(_unrecorded, group.items(), limit=process_limit(LOOKUPS)) if host is not None
         ]
-        asked = [new for new in parallel_map(_with_key, found, limit=process_limit()) if new.lines]
-        if asked and accept(_question(asked)):
-            for new in asked:
-                _write(new)
+        fetched = [host for host in parallel_map(_with_key, unknown, limit=process_limit()) if host.lines]
+        if fetched and accept(_question(fetched)):
+            for host in fetched:
+                _write(host)
 
 
-def _question(asked: Sequence[_New]) -> str:
-    """A line for each host, short enough for any terminal."""
-    who = "this host" if len(asked) == 1 else f"these {len(asked)} hosts"
-    return "\n".join([f"ssh has never seen {who}:", *(f"  {new.fingerprint}  {new.name}" for new in asked)])
+def _question(fetched: Sequence[_New]) -> str:
+    """Return the prompt text, with one short line per host."""
+    subject = "this host" if len(fetched) == 1 else f"these {len(fetched)} hosts"
+    return "\n".join(
+        [f"ssh has no recorded key for {subject}:", *(f"  {host.fingerprint}  {host.name}" for host in fetched)]
+    )
 
 
-def _unrecorded(named: tuple[str, Address]) -> _New | None:
-    """A host whose key is in none of the files that ssh would look at; None as well where ssh does not say."""
-    name, address = named
-    ssh, *words = client.client_args(address, Path("none"), master=False)
+def _unrecorded(named_address: tuple[str, Address]) -> _New | None:
+    """Return the host if its key is missing from known_hosts.
+
+    Return None if the key is known, if ssh does not require a known_hosts entry, or if ssh's settings cannot be read.
+    """
+    name, address = named_address
+    ssh, *args = client.client_args(address, Path("none"), master=False)
     settings: dict[str, str] = {}
-    for line in _run([ssh, "-G", *words]).splitlines():
+    for line in _run([ssh, "-G", *args]).splitlines():
         key, _, value = line.partition(" ")
         settings.setdefault(key, value)
     files = [Path(word).expanduser() for word in settings.get("userknownhostsfile", "").split()]
@@ -71,62 +83,62 @@ def _unrecorded(named: tuple[str, Address]) -> _New | None:
         return None
     host, port = settings.get("hostname", address.host), settings.get("port", "22")
     entry = settings.get("hostkeyalias") or (host if port == "22" else f"[{host}]:{port}")
-    everywhere = [*files, *(Path(word) for word in settings.get("globalknownhostsfile", "").split())]
-    if any(_run(["ssh-keygen", "-F", entry, "-f", str(path)]) for path in everywhere if path.is_file()):
+    all_files = [*files, *(Path(word) for word in settings.get("globalknownhostsfile", "").split())]
+    if any(_run(["ssh-keygen", "-F", entry, "-f", str(path)]) for path in all_files if path.is_file()):
         return None
     return _New(name=name, address=address, file=files[0])
 
 
-def _with_key(new: _New) -> _New:
-    """The same with the key that the host shows; nobody logs in for that."""
-    with tempfile.TemporaryDirectory(prefix="rq-") as folder, activity.waiting(new.name, lambda: "ssh host key"):
-        path = Path(folder, "keys")
-        # ssh hands out a key only by accepting it: into this file, which no connection looks at, and without logging in.
-        first = [f"UserKnownHostsFile={path}", "GlobalKnownHostsFile=/dev/null", "StrictHostKeyChecking=accept-new"]
-        first += ["UpdateHostKeys=no", "PreferredAuthentications=none"]
-        argv = [*client.client_args(new.address, Path("none"), master=False, first=first), "true"]
+def _with_key(host: _New) -> _New:
+    """Return a copy of ``host`` with the key that the server presents. This does not log in."""
+    with tempfile.TemporaryDirectory(prefix="rq-") as directory, activity.waiting(host.name, lambda: "ssh host key"):
+        path = Path(directory, "keys")
+        # ssh reveals a key only by accepting it, so accept it into a temporary file that no real connection uses.
+        options = [f"UserKnownHostsFile={path}", "GlobalKnownHostsFile=/dev/null", "StrictHostKeyChecking=accept-new"]
+        options += ["UpdateHostKeys=no", "PreferredAuthentications=none"]
+        argv = [*client.client_args(host.address, Path("none"), master=False, first=options), "true"]
         with contextlib.suppress(client.Dropped, OSError, subprocess.SubprocessError):  # the login will report it
-            logins.retrying(lambda: _fetch_key(new, argv, path))
+            logins.retrying(lambda: _fetch_key(host, argv, path))
         lines = path.read_text() if path.is_file() else ""
-        prints = _ENTRY.findall(_run(["ssh-keygen", "-l", "-f", str(path)])) if lines else []
+        fingerprints = _ENTRY.findall(_run(["ssh-keygen", "-l", "-f", str(path)])) if lines else []
     return _New(
-        name=new.name,
-        address=new.address,
-        file=new.file,
+        name=host.name,
+        address=host.address,
+        file=host.file,
         lines=lines,
-        fingerprint=", ".join(f"{kind} {fingerprint}" for fingerprint, kind in prints),
+        fingerprint=", ".join(f"{kind} {fingerprint}" for fingerprint, kind in fingerprints),
     )
 
 
-def _fetch_key(new: _New, argv: Sequence[str], path: Path) -> None:
-    """Run ssh to store a host's key in ``path``; raises Dropped."""
+def _fetch_key(host: _New, argv: Sequence[str], path: Path) -> None:
+    """Run ssh to save a host's key in ``path``. Raises LoginDropped if the server drops the connection."""
     with logins.LIMITER.slot():
         began = time.monotonic()
-        done = subprocess.run(argv, capture_output=True, timeout=SECONDS, check=False, stdin=subprocess.DEVNULL)
+        result = subprocess.run(argv, capture_output=True, timeout=SECONDS, check=False, stdin=subprocess.DEVNULL)
     seconds = time.monotonic() - began
-    error = client.login_error(new.name, new.address, done.stderr.decode(errors="replace"), seconds)
+    error = client.login_error(host.name, host.address, result.stderr.decode(errors="replace"), seconds)
     if path.is_file():
         logins.LIMITER.succeeded(seconds)
     elif isinstance(error, client.Dropped):
         raise error
 
 
-def _write(new: _New) -> None:
-    new.file.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
-    with new.file.open("a+b") as file:
+def _write(host: _New) -> None:
+    host.file.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
+    with host.file.open("a+b") as file:
         if file.tell():
             file.seek(-1, os.SEEK_END)
-            if file.read(1) != b"\n":  # or the operator's last entry would be lost
+            if file.read(1) != b"\n":  # otherwise the new entry would corrupt the last existing one
                 file.write(b"\n")
-        file.write(new.lines.encode())
+        file.write(host.lines.encode())
 
 
-def _run(words: Sequence[str]) -> str:
-    """What a program prints; nothing where it fails, or hangs."""
+def _run(args: Sequence[str]) -> str:
+    """Return a program's output, or an empty string if it fails or times out."""
     try:
-        done = subprocess.run(
-            words, capture_output=True, text=True, timeout=SECONDS, check=False, stdin=subprocess.DEVNULL
+        result = subprocess.run(
+            args, capture_output=True, text=True, timeout=SECONDS, check=False, stdin=subprocess.DEVNULL
         )
     except (OSError, subprocess.SubprocessError):
         return ""
-    return done.stdout if done.returncode == 0 else ""
+    return result.stdout if result.returncode == 0 else ""

@@ -1,7 +1,7 @@
-"""Limit the concurrent ssh logins of this process, and retry those that a server drops.
+"""Limit the number of concurrent ssh logins, and retry those that a server drops.
 
-By default sshd drops connections at random while ten are not yet authenticated (``MaxStartups 10:30:100``). Any two hosts
-may share a bastion through the operator's ssh_config, so there is one limit for all hosts.
+By default, sshd starts dropping connections at random once ten are unauthenticated (``MaxStartups 10:30:100``). The
+operator's ssh_config may route any hosts through the same bastion, so one limit applies to all hosts.
 """
 
 import contextlib
@@ -26,10 +26,10 @@ _POLL_SECONDS = 0.02
 
 
 class Limiter:
-    """Admits logins in order of arrival.
+    """A first-come, first-served limit on concurrent logins.
 
-    A login gives up its slot when it is overdue, at twice the usual login time. It is then most likely waiting for a dead
-    host, which occupies no sshd and must not delay the others.
+    A login loses its slot after twice the typical login time. By then it is probably waiting for a dead host, so it
+    puts no load on any sshd and should not delay other logins.
     """
 
     def __init__(self) -> None:
@@ -41,7 +41,7 @@ class Limiter:
 
     @property
     def overdue_seconds(self) -> float:
-        """The age at which a login gives up its slot."""
+        """The time after which an unfinished login loses its slot."""
         return min(max(2 * self._usual_seconds, MIN_OVERDUE_SECONDS), client.CONNECT_SECONDS)
 
     @contextlib.contextmanager
@@ -57,7 +57,7 @@ class Limiter:
                 while time.monotonic() < deadline and self._in_use() >= int(self._slots):
                     self._changed.wait(_POLL_SECONDS)
                 if time.monotonic() >= deadline:
-                    raise TimeoutError("the time ran out before its login")
+                    raise TimeoutError("timed out waiting to start the ssh login")
                 self._started[turn] = time.monotonic()
         finally:
             with self._changed:
@@ -72,18 +72,21 @@ class Limiter:
                 self._changed.notify()
 
     def succeeded(self, seconds: float) -> None:
-        """Record how long a login took, and slowly restore slots that were taken away."""
+        """Record the duration of a successful login, and gradually raise the limit if it was lowered."""
         with self._changed:
             self._usual_seconds += (seconds - self._usual_seconds) / 4
             self._slots = min(self._slots + 1 / SLOTS, SLOTS)
 
     def found_nothing(self) -> None:
-        """Shorten the wait after a login that reached no sshd. While all hosts are off, no login time can be measured."""
+        """Lower the estimated login time after a login that reached no sshd.
+
+        This frees slots sooner while all hosts are off and no real login can be timed.
+        """
         with self._changed:
             self._usual_seconds *= 0.95
 
     def overloaded(self) -> None:
-        """Halve the slots: the server allows fewer logins, or has other users."""
+        """Halve the number of slots, because the server has a lower limit or is busy with other clients."""
         with self._changed:
             self._slots = max(self._slots / 2, 1)
 
@@ -97,10 +100,10 @@ LIMITER = Limiter()
 
 def start(launch: Callable[[], Session], control: Path, deadline: float = math.inf) -> Session:
     """Wait for a slot, then start a master session. The slot is freed when ssh has logged in and creates ``control``."""
-    with contextlib.ExitStack() as held:
-        held.enter_context(LIMITER.slot(deadline))
+    with contextlib.ExitStack() as slot:
+        slot.enter_context(LIMITER.slot(deadline))
         session = launch()
-        threading.Thread(target=_await_login, args=(session, control, held.pop_all()), daemon=True).start()
+        threading.Thread(target=_await_login, args=(session, control, slot.pop_all()), daemon=True).start()
     return session
 
 
@@ -115,7 +118,7 @@ def _await_login(session: Session, control: Path, slot: contextlib.ExitStack) ->
 
 
 def retrying(log_in: Callable[[], T], deadline: float = math.inf) -> T:
-    """Call ``log_in`` again while it raises Dropped. Nothing has run on the host at that point, so this is safe."""
+    """Call ``log_in``, and retry with backoff if it raises LoginDropped. This is safe because no command has run yet."""
     pauses = iter(RETRY_PAUSES)
     dropped = False
     while True:
@@ -131,6 +134,7 @@ def retrying(log_in: Callable[[], T], deadline: float = math.inf) -> T:
             dropped = True
             time.sleep(pause)
         else:
-            if dropped:  # only now is it certain: behind a quiet proxy, a dead host looks like a dropped login
+            # Only a later success proves overload: through a silent proxy, a dead host also looks like a dropped login.
+            if dropped:
                 LIMITER.overloaded()
             return result
