@@ -1,4 +1,4 @@
-"""Substitute for ``contextvars``: the agent has threads but no coroutines, so a context is a thread."""
+"""Substitute for ``contextvars``, based on thread-local storage. This suffices because the agent uses no coroutines."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from typing import Any
 
 
 class ContextVar(threading.local):
-    """A value for each thread."""
+    """A variable with a separate value in each thread."""
 
     def __init__(self, name: str, *, default: Any) -> None:
         self.name, self._value = name, default
@@ -22,5 +22,5 @@ class ContextVar(threading.local):
         return token
 
     def reset(self, token: Any) -> None:
-        """Restore the earlier value."""
+        """Restore the value from before the :meth:`set` call that returned ``token``."""
         self._value = token

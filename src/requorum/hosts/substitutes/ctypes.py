@@ -1,4 +1,4 @@
-"""Substitute for ``ctypes``: a C library without functions. Every caller has another way for a function that is missing."""
+"""Substitute for ``ctypes`` that exposes no C functions. Every caller has a fallback for a missing function."""
 
 from __future__ import annotations
 

@@ -30,7 +30,7 @@ field = Field
 
 
 def dataclass(cls: Any = None, *, frozen: bool = False, slots: bool = False, kw_only: bool = False) -> Any:
-    """Give a class ``__init__``, ``__repr__``, ``__eq__`` and, if it is frozen, ``__hash__``."""
+    """Add ``__init__``, ``__repr__`` and ``__eq__`` to a class, plus ``__hash__`` if it is frozen."""
 
     def decorate(cls: Any) -> Any:
         cls.__dataclass_fields__ = {**getattr(cls, "__dataclass_fields__", {}), **_own_fields(cls, kw_only=kw_only)}
@@ -61,7 +61,7 @@ def _own_fields(cls: Any, *, kw_only: bool) -> dict[str, Field]:
 
 
 def _initializer(cls: Any, *, frozen: bool) -> Any:
-    """Compile ``__init__``, as the real module does: a WAL is read into millions of instances."""
+    """Generate and compile ``__init__``. It must be fast, because reading a WAL creates millions of instances."""
     positional: list[str] = []
     keywords: list[str] = []
     lines, scope = [], {"_MISSING": _MISSING, "_set": object.__setattr__}
@@ -75,7 +75,7 @@ def _initializer(cls: Any, *, frozen: bool) -> Any:
         lines.append(f"_set(_self, {name!r}, {value})" if frozen else f"_self.{name} = {value}")
     lines.append("_self.__post_init__()" if hasattr(cls, "__post_init__") else "pass")
     parameters = ", ".join(["_self", *positional, *(["*", *keywords] if keywords else [])])
-    exec(f"def __init__({parameters}): {'; '.join(lines)}", scope)  # noqa: S102 - made of our own field names
+    exec(f"def __init__({parameters}): {'; '.join(lines)}", scope)  # noqa: S102 - built only from requorum's field names
     return scope["__init__"]
 
 
@@ -99,7 +99,7 @@ def _hash(instance: Any) -> int:
 
 
 def _refuse(instance: Any, name: str, *_: Any) -> None:
-    raise AttributeError(f"cannot change {name} of a frozen {type(instance).__name__}")
+    raise AttributeError(f"cannot modify field {name} of frozen dataclass {type(instance).__name__}")
 
 
 def is_dataclass(value: Any) -> bool:
@@ -113,5 +113,5 @@ def fields(value: Any) -> tuple[Field, ...]:
 
 
 def replace(instance: Any, /, **changes: Any) -> Any:
-    """Return a copy with other values for some fields."""
+    """Return a copy of a dataclass instance with the given fields replaced."""
     return type(instance)(**{**{name: getattr(instance, name) for name in instance.__dataclass_fields__}, **changes})

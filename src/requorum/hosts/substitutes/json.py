@@ -1,4 +1,4 @@
-"""Substitute for ``json``, with its default options."""
+"""Substitute for ``json`` that supports only the default options."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ _CONSTANTS = {"null": None, "true": True, "false": False, **{word: float(word) f
 
 
 def dumps(value: Any) -> str:
-    """Return a value as ASCII JSON. The keys of dicts must be strings."""
+    """Serialize a value as ASCII JSON. Dictionary keys must be strings."""
     if isinstance(value, str):
         return f'"{_TO_ESCAPE.sub(_escape, value)}"'
     if value is None:
@@ -34,7 +34,7 @@ def dumps(value: Any) -> str:
         return f"[{', '.join(map(dumps, value))}]"
     if isinstance(value, dict) and all(isinstance(key, str) for key in value):
         return "{" + ", ".join(f"{dumps(key)}: {dumps(item)}" for key, item in value.items()) + "}"
-    raise TypeError(f"a {type(value).__name__} cannot be written as JSON")
+    raise TypeError(f"type {type(value).__name__} is not JSON serializable")
 
 
 def _escape(match: re.Match[str]) -> str:
@@ -44,7 +44,7 @@ def _escape(match: re.Match[str]) -> str:
 
 
 def loads(document: str | bytes | bytearray) -> Any:
-    """Parse JSON; raises ValueError. Bytes must be UTF-8."""
+    """Parse JSON from text or UTF-8 bytes. Raises ValueError if it is invalid."""
     text = document if isinstance(document, str) else document.decode("utf-8-sig", "surrogatepass")
     value, end = _value(text, _skip(text, 0))
     if _skip(text, end) != len(text):
@@ -70,7 +70,7 @@ def _expect(text: str, position: int, char: str) -> int:
 
 
 def _value(text: str, position: int) -> tuple[Any, int]:
-    """Return the value at a position, and its end."""
+    """Parse the value at ``position``, and return it with the position where it ends."""
     if text.startswith('"', position):
         return _string(text, position)
     if text.startswith(("[", "{"), position):

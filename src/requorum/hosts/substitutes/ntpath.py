@@ -1,1 +1,1 @@
-"""Substitute for ``ntpath``: before Python 3.11 ``pathlib`` imports it, and uses it only for Windows paths."""
+"""Empty substitute for ``ntpath``. Before Python 3.11, ``pathlib`` imports it but uses it only for Windows paths."""

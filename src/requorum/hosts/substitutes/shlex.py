@@ -14,5 +14,5 @@ def quote(word: str) -> str:
 
 
 def join(words: Iterable[str]) -> str:
-    """Quote words and join them to a command."""
+    """Quote arguments and join them into a command line."""
     return " ".join(map(quote, words))

@@ -6,7 +6,9 @@ import os
 
 
 def rmtree(path: str | os.PathLike[str], *, dir_fd: int | None = None, **_handlers: object) -> None:
-    """Remove a directory with its content, and never follow a link. Raises OSError, whatever handlers ``tempfile`` passes."""
+    """Remove a directory tree without following symlinks. Failures always raise OSError, because error handlers are
+    ignored.
+    """
     fd = os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW, dir_fd=dir_fd)
     try:
         for entry in list(os.scandir(fd)):

@@ -1,4 +1,4 @@
-"""Substitute for ``http.client``: one request without a body. It speaks HTTP/1.0, so no response is chunked."""
+"""Substitute for ``http.client`` that sends a single request without a body. It uses HTTP/1.0 to avoid chunking."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ _LONGEST_LINE = 65536
 
 
 class HTTPException(Exception):
-    """The response is not HTTP."""
+    """The server's response is not valid HTTP."""
 
 
 class HTTPResponse:
@@ -34,7 +34,7 @@ class HTTPResponse:
 
 
 class HTTPConnection:
-    """A connection that is opened by its request."""
+    """An HTTP connection that opens its socket when a request is sent."""
 
     sock: socket.socket | None = None
 
@@ -55,7 +55,7 @@ class HTTPConnection:
         self.sock.sendall("\r\n".join([*lines, "", ""]).encode())
 
     def getresponse(self) -> HTTPResponse:
-        """Read the response up to its body."""
+        """Read the status line and headers, and return the response."""
         assert self.sock is not None
         return HTTPResponse(self.sock)
 
@@ -66,14 +66,14 @@ class HTTPConnection:
 
 
 class HTTPSConnection(HTTPConnection):
-    """A connection with TLS."""
+    """An HTTP connection over TLS."""
 
     def __init__(self, host: str, port: int = 443, *, timeout: float, context: ssl.SSLContext) -> None:
         super().__init__(host, port, timeout=timeout)
         self._context = context
 
     def connect(self) -> None:
-        """Open the socket and do the handshake."""
+        """Open the socket and perform the TLS handshake."""
         super().connect()
         assert self.sock is not None
         self.sock = self._context.wrap_socket(self.sock, server_hostname=self.host)
