@@ -150,7 +150,7 @@ def test_a_trial(host: Connection, snap: Path, disk: Path) -> None:
     before = wreck.fingerprint(snap)
     assert host.call(member_files.trial, snap, work, 1 << 20) == ""
     assert host.call(member_files.trial, snap / "still" / "to be made", work, 0) == ""
-    assert "another file system" in host.call(member_files.trial, snap, disk / "run", 0)
+    assert "different file systems" in host.call(member_files.trial, snap, disk / "run", 0)
     assert "No space" in host.call(member_files.trial, disk, disk / "run", 9 << 20)
     subprocess.run(["mount", "-o", "remount,ro", disk], check=True, timeout=10)
     assert "ead-only" in host.call(member_files.trial, disk, disk / "run", 0)
@@ -174,7 +174,7 @@ def test_a_bind_mount_is_another_file_system(host: Connection, snap: Path) -> No
     """Though it has the same device number, nothing can be renamed into it."""
     subprocess.run(["mount", "--bind", snap, snap], check=True, timeout=10)
     try:
-        assert "another file system" in host.call(member_files.trial, snap, snap.with_name("work"), 0)
+        assert "different file systems" in host.call(member_files.trial, snap, snap.with_name("work"), 0)
         with pytest.raises(OSError) as failed:
             os.rename(snap / "db", snap.with_name("db"))
         assert failed.value.errno == errno.EXDEV

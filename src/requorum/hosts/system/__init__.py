@@ -1,1 +1,1 @@
-"""Functions that run on a host: Python 3.8, standard library only."""
+"""Functions that run on a host. They must work with Python 3.8 and only the standard library."""

@@ -1,7 +1,4 @@
-"""Files that grow by whole lines, such as a journal: a line is on disk whole, or it is not there.
-
-Runs on the hosts: Python 3.8, standard library only.
-"""
+"""Append to line-based files, such as journals, so that each line is either stored in full or discarded."""
 
 from __future__ import annotations
 
@@ -14,15 +11,18 @@ from pathlib import Path
 from requorum.hosts.system import commands
 
 _KEEP_SIZE = 1
-"""``FALLOC_FL_KEEP_SIZE``: blocks are allocated behind a file's end, which stays where it is."""
+"""``FALLOC_FL_KEEP_SIZE``, which allocates blocks past the end of a file without changing its size."""
 _CANNOT = (errno.EOPNOTSUPP, errno.ENOSYS, errno.EINVAL)
 
 
 def append_durably(path: Path, raw: bytes) -> None:
-    """Add whole lines to a file, or nothing: raises OSError. A line that a power cut left half written is cut off first."""
+    """Append complete lines to a file and sync it. On failure, undo the append and raise OSError.
+
+    A partial last line, such as one left by a power failure, is removed first.
+    """
     fd = _opened(path)
     try:
-        whole = _cut(fd)
+        complete_size = _cut(fd)
         try:
             view = memoryview(raw)
             while view:
@@ -30,14 +30,14 @@ def append_durably(path: Path, raw: bytes) -> None:
             os.fsync(fd)
         except OSError:
             with contextlib.suppress(OSError):
-                os.ftruncate(fd, whole)
+                os.ftruncate(fd, complete_size)
             raise
     finally:
         os.close(fd)
 
 
 def append_if_there(path: Path, raw: bytes) -> bool:
-    """The same, where the folder is there already; returns whether it was."""
+    """Append lines durably if the file's parent directory exists. Return False if it does not."""
     if not path.parent.is_dir():
         return False
     append_durably(path, raw)
@@ -45,11 +45,13 @@ def append_if_there(path: Path, raw: bytes) -> bool:
 
 
 def reserve(path: Path, size: int) -> None:
-    """Keep room for a file to grow to ``size`` bytes, which nobody else can take; raises OSError where there is none. A file
-    system that cannot (NFS) is left as it is."""
+    """Preallocate disk space so that a file can grow to ``size`` bytes. Raises OSError if the space is unavailable.
+
+    No space is reserved on a file system that does not support preallocation, such as NFS.
+    """
     fd = _opened(path)
     try:
-        _cut(fd)  # it would give the room back later
+        _cut(fd)  # truncating later would release the reserved space
         libc = ctypes.CDLL(None, use_errno=True)
         allocate = getattr(libc, "fallocate64", None) or getattr(libc, "fallocate", None)
         if allocate is None:
@@ -78,11 +80,13 @@ def _opened(path: Path) -> int:
 
 
 def _cut(fd: int) -> int:
-    """Cut off what stands behind the last whole line; returns the size then. A file that ends well is not touched: that would
-    give its room back."""
+    """Remove an incomplete last line, and return the resulting file size.
+
+    A file that ends with a newline is not truncated, because that would release its reserved space.
+    """
     size = os.fstat(fd).st_size
     if not size or os.pread(fd, 1, size - 1) == b"\n":
         return size
-    whole = os.pread(fd, size, 0).rfind(b"\n") + 1
-    os.ftruncate(fd, whole)
-    return whole
+    complete_size = os.pread(fd, size, 0).rfind(b"\n") + 1
+    os.ftruncate(fd, complete_size)
+    return complete_size

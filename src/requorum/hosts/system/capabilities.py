@@ -1,4 +1,4 @@
-"""What the operating system offers. Hosts run Linux; the operator's machine may run macOS."""
+"""Detect operating system features. Hosts run Linux, but the operator's machine may run macOS."""
 
 import os
 
@@ -6,12 +6,12 @@ from requorum.errors import UsageError
 
 
 def has_proc() -> bool:
-    """Return whether Linux's /proc describes this machine's processes."""
+    """Return whether this machine has a Linux /proc file system."""
     return os.path.isdir("/proc/self/fd")
 
 
 def require_linux(feature: str, hint: str = "run this command on a Linux machine") -> None:
-    """Raise UsageError if this machine cannot provide ``feature``."""
+    """Raise UsageError unless this machine runs Linux with /proc. The message names ``feature``."""
     if not has_proc():
         raise UsageError(
             f"{feature} needs Linux with /proc; this machine runs {os.uname().sysname} and has no /proc",

@@ -1,7 +1,7 @@
-"""The end of what a run kept beside a data dir: what etcd and the run made goes, what anybody else had put there stays.
+"""Delete the data that a run set aside, but keep files that neither etcd nor the run created.
 
-What a replacement sets aside, and what a version before this one did, may hold a backup that was saved there, a script, a
-certificate.
+A directory set aside by a member replacement, or by an older requorum, may contain the operator's backups, scripts or
+certificates.
 """
 
 from __future__ import annotations
@@ -15,15 +15,16 @@ from requorum.hosts.system.files import fsync_dir, remove_made, same_content
 from requorum.hosts.timeouts import time_limit
 
 TREES = ("old", "copy", "new", "rolled-back")
-"""The folders of a run that hold a member's data dir; its WAL dir, where that lies apart, is in ``TREE-wal``."""
+"""The subdirectories in which a run keeps versions of a data dir. A separate WAL directory is kept in ``NAME-wal``."""
 
 
 @time_limit(3600.0)
 def remove_run(folder: Path, data_dir: Path, wal_dir: Path) -> tuple[str, ...]:
-    """Remove the folder of a run, but for what is neither etcd's nor the run's. Returns the paths of what stays, where it lies.
+    """Remove a run's directory, except for files that belong to neither etcd nor the run. Return the paths of those
+    files.
 
-    What the member's dirs hold to the byte as well goes, too. Links are never followed. Done twice, the second time changes
-    nothing.
+    Such a file is removed too if the member's current directories contain an identical copy. Symlinks are never
+    followed. The function is idempotent.
     """
     if not folder.is_dir() or folder.is_symlink():
         remove_made(folder)
@@ -35,34 +36,36 @@ def remove_run(folder: Path, data_dir: Path, wal_dir: Path) -> tuple[str, ...]:
             remove_made(path)
             continue
         kept += _empty(path, wal_dir if tree != name else data_dir, in_wal_dir=tree != name)
-    with contextlib.suppress(OSError):  # something stays
+    with contextlib.suppress(OSError):  # not empty if files were kept
         folder.rmdir()
     if folder.parent.is_dir():
         fsync_dir(folder.parent)
     return tuple(sorted(kept))
 
 
-def _empty(tree: Path, now: Path, *, in_wal_dir: bool) -> list[str]:
-    """Remove what is etcd's in a dir that was set aside, and the folders that are empty then."""
+def _empty(tree: Path, current_dir: Path, *, in_wal_dir: bool) -> list[str]:
+    """Remove etcd's files, duplicates and empty directories from a set-aside tree. Return the files that remain."""
     kept = []
-    for folder, folders, names in os.walk(tree, topdown=False):
-        links = [name for name in folders if os.path.islink(os.path.join(folder, name))]
+    for directory, subdirectories, names in os.walk(tree, topdown=False):
+        links = [name for name in subdirectories if os.path.islink(os.path.join(directory, name))]
         for name in (*names, *links):
-            path = os.path.join(folder, name)
+            path = os.path.join(directory, name)
             relative = os.path.relpath(path, tree)
-            own = ownfiles.is_own(relative, in_wal_dir=in_wal_dir)
-            own = own or (os.path.islink(path) and not in_wal_dir and ownfiles.is_own_folder(relative))
-            if own or _same(Path(path), now / relative):
+            belongs_to_etcd = ownfiles.is_own(relative, in_wal_dir=in_wal_dir)
+            belongs_to_etcd = belongs_to_etcd or (
+                os.path.islink(path) and not in_wal_dir and ownfiles.is_own_folder(relative)
+            )
+            if belongs_to_etcd or _same(Path(path), current_dir / relative):
                 os.unlink(path)
             else:
                 kept.append(path)
-        with contextlib.suppress(OSError):  # something stays in it
-            os.rmdir(folder)
+        with contextlib.suppress(OSError):  # not empty if files were kept
+            os.rmdir(directory)
     return kept
 
 
 def _same(path: Path, other: Path) -> bool:
-    """Whether two regular files hold the same, and are not one file."""
+    """Return whether two paths are distinct regular files with identical contents."""
     if any(entry.is_symlink() or not entry.is_file() for entry in (path, other)) or path.samefile(other):
         return False
     return same_content(path, other)

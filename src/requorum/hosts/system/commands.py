@@ -1,4 +1,4 @@
-"""The one place that runs programs: argument lists only, an explicit environment, no standard input, a time limit."""
+"""Run external programs with an argument list, an explicit environment, no standard input and a time limit."""
 
 from __future__ import annotations
 
@@ -20,23 +20,28 @@ from requorum.hosts.system import capabilities
 from requorum.hosts.timeouts import part, time_limit
 
 _PRCTL = getattr(ctypes.CDLL(None), "prctl", None)
-"""None on macOS, and on a Python without ctypes."""
+"""The C library's ``prctl`` function, or None on macOS and on a Python without ctypes."""
 _PR_SET_PDEATHSIG = 1
 _RUNNING: set[int] = set()
-"""The programs that this process waits for."""
+"""The pids of the programs that this process is waiting for."""
 PATH = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Completed:
-    """A program that ended by itself with status 0. ``out`` and ``err`` are its whole output."""
+    """The standard output and standard error of a program that exited with status 0."""
 
     out: str
     err: str
 
 
 class ProgramError(Exception):
-    """A program that did not do its work. ``command`` can be pasted into a shell; ``detail`` is what it said last."""
+    """An external program failed.
+
+    - ``command``: the command line, quoted for a shell.
+    - ``outcome``: a phrase that follows the program's name, such as "failed with status 1".
+    - ``detail``: the program's error output.
+    """
 
     def __init__(self, argv: Sequence[str], what: str, detail: str = "") -> None:
         self.argv = list(argv)
@@ -47,33 +52,34 @@ class ProgramError(Exception):
 
 
 class NotFound(ProgramError):
-    """The program is not there, or may not be run."""
+    """The program is missing or cannot be executed."""
 
 
 class TimedOut(ProgramError):
-    """It did not end in time and was killed."""
+    """The program exceeded its time limit and was killed."""
 
 
 class TooMuchOutput(ProgramError):
-    """Its output exceeded the limit, and it was killed."""
+    """The program exceeded its output limit and was killed."""
 
 
 class Killed(ProgramError):
-    """A signal ended it."""
+    """The program was killed by a signal."""
 
 
 class ExitedNonZero(ProgramError):
-    """It ended with another status than 0."""
+    """The program exited with a nonzero status."""
 
 
 def reports_denied(output: str) -> bool:
-    """Return whether another program's error output reports missing permissions. Its exit status does not tell."""
+    """Return whether a program's error output reports a permission error, which its exit status does not reveal."""
     return "permission denied" in output.lower()
 
 
 def last_line(text: str) -> str:
-    """The last line that is not empty: where programs say what is wrong. etcd's begin it with "Error: ", which our own
-    message says already."""
+    """Return the last nonblank line of a program's output, which usually states the error, without any "Error: "
+    prefix.
+    """
     lines = [line for line in text.strip().splitlines() if line.strip()]
     return re.sub("^Error: ", "", lines[-1].strip())[:600] if lines else ""
 
@@ -89,9 +95,10 @@ def run(
     tied: bool = True,
     max_bytes: int = 0,
 ) -> Completed:
-    """Run a program to its end; raises a :class:`ProgramError` that tells the four ways of failing apart.
+    """Run a program to completion. On failure, raise the matching subclass of :class:`ProgramError`.
 
-    One that is ``tied`` dies with this process. That takes a fork of all of it, which costs more than a small program does.
+    With ``tied``, the program is killed if this process dies. That requires a full fork of this process, which can take
+    longer than a small program takes to run.
     """
     args = [os.fspath(word) for word in argv]
     try:
@@ -106,25 +113,25 @@ def run(
             preexec_fn=die_with_parent if tied and _PRCTL is not None else None,
         )
     except OSError as err:
-        raise NotFound(args, f"cannot be run: {err.strerror}") from err
+        raise NotFound(args, f"could not be started: {err.strerror}") from err
     _RUNNING.add(child.pid)
     try:
         raw = _limited_output(child, args, seconds, max_bytes) if max_bytes else child.communicate(timeout=seconds)
     except subprocess.TimeoutExpired as err:
         _kill_session(child)
-        complaint = (err.stderr or b"").decode(errors="replace")
-        raise TimedOut(args, f"did not end within {seconds:.0f} s", complaint) from err
+        stderr = (err.stderr or b"").decode(errors="replace")
+        raise TimedOut(args, f"timed out after {seconds:.0f} s", stderr) from err
     except BaseException:
         _kill_session(child)
         raise
     finally:
         _RUNNING.discard(child.pid)
-    out, complaint = (stream.decode(errors="replace") for stream in raw)
+    stdout, stderr = (stream.decode(errors="replace") for stream in raw)
     if child.returncode < 0:
-        raise Killed(args, f"was killed by {signal.Signals(-child.returncode).name}", complaint or out)
+        raise Killed(args, f"was killed by {signal.Signals(-child.returncode).name}", stderr or stdout)
     if child.returncode:
-        raise ExitedNonZero(args, f"failed with status {child.returncode}", complaint or out)
-    return Completed(out=out, err=complaint)
+        raise ExitedNonZero(args, f"failed with status {child.returncode}", stderr or stdout)
+    return Completed(out=stdout, err=stderr)
 
 
 def _limited_output(
@@ -133,11 +140,11 @@ def _limited_output(
     """Wait for a program and return its stdout and stderr. Raise TooMuchOutput once they exceed ``max_bytes`` together."""
     assert child.stdout is not None
     assert child.stderr is not None
-    out: list[bytes] = []
+    stdout: list[bytes] = []
     err: list[bytes] = []
     deadline, size = time.monotonic() + seconds, 0
     with selectors.DefaultSelector() as selector:
-        selector.register(child.stdout, selectors.EVENT_READ, out)
+        selector.register(child.stdout, selectors.EVENT_READ, stdout)
         selector.register(child.stderr, selectors.EVENT_READ, err)
         while selector.get_map():
             if time.monotonic() >= deadline:
@@ -149,20 +156,20 @@ def _limited_output(
                 if not chunk:
                     selector.unregister(key.fileobj)
             if size > max_bytes:
-                raise TooMuchOutput(args, f"printed more than the limit of {max_bytes >> 20} MiB")
+                raise TooMuchOutput(args, f"exceeded the output limit of {max_bytes >> 20} MiB")
     child.communicate(timeout=max(deadline - time.monotonic(), 1))
-    return b"".join(out), b"".join(err)
+    return b"".join(stdout), b"".join(err)
 
 
 def _kill_session(child: subprocess.Popen[bytes]) -> None:
-    """Kill a program and whatever it started, and reap it."""
+    """Kill a program and its descendants, and reap it."""
     _kill_with_children(child.pid)
     with contextlib.suppress(subprocess.TimeoutExpired):
         child.communicate(timeout=5)
 
 
 def end_all() -> int:
-    """Kill every program that this process waits for, with its children; returns how many there were."""
+    """Kill all programs that this process is waiting for, including their descendants. Return the number of programs."""
     running = [*_RUNNING]
     for pid in running:
         _kill_with_children(pid)
@@ -170,7 +177,7 @@ def end_all() -> int:
 
 
 def _kill_with_children(leader: int) -> None:
-    """Kill a session's leader, all that is in its session, and their descendants: a child may have begun a session of its own."""
+    """Kill every process in the session of ``leader``, and all their descendants, even those in other sessions."""
     if not capabilities.has_proc():
         with contextlib.suppress(OSError):
             os.killpg(leader, signal.SIGKILL)
@@ -180,31 +187,33 @@ def _kill_with_children(leader: int) -> None:
         with contextlib.suppress(OSError, ValueError, IndexError):
             fields = Path(f"/proc/{int(entry)}/stat").read_text().rsplit(")", 1)[1].split()
             parents[int(entry)] = int(fields[1]), int(fields[3])
-    found = {leader}
-    while more := {pid for pid, (parent, session) in parents.items() if parent in found or session in found} - found:
-        found |= more
-    for pid in found:
+    pids = {leader}
+    while (
+        descendants := {pid for pid, (parent, session) in parents.items() if parent in pids or session in pids} - pids
+    ):
+        pids |= descendants
+    for pid in pids:
         with contextlib.suppress(OSError):
             os.kill(pid, signal.SIGKILL)
 
 
 def die_with_parent() -> None:
-    """In a child: be killed when the parent is, so that nothing goes on writing behind a run that died."""
+    """Arrange for the calling child process to be killed when its parent dies, so that it cannot outlive a crashed run."""
     if _PRCTL is not None:
         _PRCTL(_PR_SET_PDEATHSIG, signal.SIGKILL)
 
 
 def tied_command(argv: list[str]) -> list[str]:
-    """Return the command to start with :func:`die_with_parent`. Without ctypes, util-linux's ``setpriv`` does that job."""
+    """Return ``argv``, wrapped in util-linux's ``setpriv`` if that is needed to make the program die with this process."""
     if _PRCTL is not None:
         return argv
     setpriv, program = (which(name, PATH.split(":")) for name in ("setpriv", argv[0]))
-    # A missing program must fail to start, and not end as an exit status of setpriv.
+    # Leave a missing program unwrapped, so that it raises NotFound instead of making setpriv fail.
     return [str(setpriv), "--pdeathsig", "KILL", "--", *argv] if setpriv and program else argv
 
 
 def stamp_of(path: str | os.PathLike[str]) -> tuple[int, int, int] | None:
-    """What tells a file from another version of it; None where it cannot be looked at from here."""
+    """Return a file's inode, size and modification time, or None if this process cannot access the file directly."""
     if timeouts.elsewhere():
         return None
     try:
@@ -216,9 +225,9 @@ def stamp_of(path: str | os.PathLike[str]) -> tuple[int, int, int] | None:
 
 @part
 def which(name: str, folders: Sequence[str | Path]) -> Path | None:
-    """The first executable file ``name`` in some folders."""
-    for folder in folders:
-        path = Path(folder) / name
+    """Return the first executable file called ``name`` in ``directories``, or None."""
+    for directory in folders:
+        path = Path(directory) / name
         if path.is_file() and os.access(path, os.X_OK):
             return path
     return None

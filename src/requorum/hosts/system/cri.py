@@ -1,7 +1,7 @@
-"""Containers on a host, as its runtime tells of them through crictl or ctr, whichever is there (containerd brings ctr).
+"""Query a host's container runtime through crictl or containerd's ctr, and copy binaries out of images.
 
-Looked at only, but for programs that are copied out of an image: etcd is stopped by a signal to its process, which works
-without a runtime, too (its shims survive it), and a runtime sees as it sees any other end.
+This module never stops containers. requorum signals etcd's process instead, which the runtime treats like any other
+exit. That also works while the runtime is down and only its shims are running.
 """
 
 from __future__ import annotations
@@ -19,21 +19,21 @@ from requorum.hosts.timeouts import composite, part, time_limit
 FOLDERS = (*commands.PATH.split(":"), "/opt/bin", "/var/lib/rancher/rke2/bin")
 SECONDS = 20.0
 IN_IMAGE = ("/usr/local/bin", "/usr/bin", "/bin")
-"""Where images of etcd keep its programs."""
-_BRING = "bring the programs of this version along: --etcd-dir DIR"
+"""The directories in which etcd images keep their binaries."""
+_BRING = "supply etcd binaries of this version with `--etcd-dir DIR`"
 _POD = "io.kubernetes.pod.name"
 _NAMESPACE = "io.kubernetes.pod.namespace"
 _KIND = "io.cri-containerd.kind"
 
 
 def ctr(socket: str, namespace: str = "k8s.io") -> list[str]:
-    """The words that a command of ctr begins with; empty where there is none, or the runtime is not containerd."""
+    """Return the ctr command prefix for a socket, or an empty list if ctr is missing or the runtime is not containerd."""
     path = commands.which("ctr", FOLDERS) if "containerd" in socket else None
     return [str(path), f"--address={socket}", f"--namespace={namespace}"] if path else []
 
 
 def _client(socket: str) -> tuple[str, list[str]]:
-    """crictl, else ctr: its name, and the words that a command of it begins with; empty when neither is there."""
+    """Return the name and command prefix of crictl or, failing that, ctr. Both are empty if neither is available."""
     if path := commands.which("crictl", FOLDERS):
         return "crictl", [str(path), f"--runtime-endpoint=unix://{socket}", f"--image-endpoint=unix://{socket}"]
     argv = ctr(socket)
@@ -48,11 +48,11 @@ def has_client(socket: str) -> bool:
 
 @part
 def refuses(socket: str) -> bool:
-    """Whether nothing listens at a socket: clients take ten seconds or twenty to say so."""
-    with contextlib.closing(_sockets.socket(_sockets.AF_UNIX)) as made:
-        made.settimeout(SECONDS / 2)
+    """Return whether nothing is listening on a Unix socket. crictl and ctr take 10 to 20 seconds to report this."""
+    with contextlib.closing(_sockets.socket(_sockets.AF_UNIX)) as probe:
+        probe.settimeout(SECONDS / 2)
         try:
-            made.connect(socket)
+            probe.connect(socket)
         except (ConnectionRefusedError, FileNotFoundError):
             return True
         except OSError:
@@ -61,21 +61,24 @@ def refuses(socket: str) -> bool:
 
 
 def ask(socket: str, argv: Sequence[str]) -> str:
-    """What a client of the runtime prints; raises RequorumError where it fails."""
+    """Run a crictl or ctr command and return its output. Raises RequorumError if it fails."""
     if refuses(socket):
-        raise RequorumError(f"the container runtime does not answer: nothing listens at {socket}")
+        raise RequorumError(f"the container runtime is not responding: nothing is listening at {socket}")
     try:
         return commands.run(argv, seconds=SECONDS).out
     except commands.ProgramError as err:
-        raise RequorumError(f"the container runtime does not answer: {err}") from err
+        raise RequorumError(f"the container runtime is not responding: {err}") from err
 
 
 @composite
 def fault_of(socket: str) -> str:
-    """Why the runtime does not answer; empty when it does, or when there is nothing to ask it with."""
+    """Return why the container runtime is not responding, or an empty string if it responds.
+
+    If the host has neither crictl nor ctr, only the socket is checked.
+    """
     name, argv = _client(socket)
     if not name:
-        return f"nothing listens at {socket}" if refuses(socket) else ""
+        return f"nothing is listening at {socket}" if refuses(socket) else ""
     try:
         ask(socket, [*argv, "version"])
     except RequorumError as err:
@@ -85,8 +88,9 @@ def fault_of(socket: str) -> str:
 
 @composite
 def running(socket: str, namespace: str, pod: str, *, sandbox: bool) -> tuple[str, ...]:
-    """The ids of a pod's containers that run, with ``sandbox`` that of its sandbox too; none when there is nothing to ask
-    the runtime with. Raises RequorumError when it does not answer.
+    """Return the ids of a pod's running containers, including its sandbox if ``sandbox`` is set.
+
+    The result is empty if the host has neither crictl nor ctr. Raises RequorumError if the runtime does not respond.
     """
     name, argv = _client(socket)
     if not name:
@@ -99,30 +103,32 @@ def running(socket: str, namespace: str, pod: str, *, sandbox: bool) -> tuple[st
             )
         return tuple(containers)
     labels = {_POD: pod, _NAMESPACE: namespace, **({} if sandbox else {_KIND: "container"})}
-    wanted = ",".join(f'labels."{key}"=={value}' for key, value in labels.items())
-    ids = set(ask(socket, [*argv, "containers", "list", "--quiet", wanted]).split())
+    selector = ",".join(f'labels."{key}"=={value}' for key, value in labels.items())
+    ids = set(ask(socket, [*argv, "containers", "list", "--quiet", selector]).split())
     if not ids:
         return ()
     rows = [line.split() for line in ask(socket, [*argv, "tasks", "list"]).splitlines()[1:]]
     return tuple(row[0] for row in rows if len(row) == 3 and row[0] in ids and row[2] not in ("STOPPED", "UNKNOWN"))
 
 
-def _of_crictl(answer: str, key: str, namespace: str, pod: str) -> list[str]:
+def _of_crictl(output: str, key: str, namespace: str, pod: str) -> list[str]:
     try:
-        rows = json.loads(answer).get(key) or []
+        rows = json.loads(output).get(key) or []
         return [
             str(row["id"])
             for row in rows
             if (labels := row.get("labels")) and (labels.get(_NAMESPACE), labels.get(_POD)) == (namespace, pod)
         ]
     except (ValueError, KeyError, AttributeError, TypeError) as err:
-        raise RequorumError(f"the container runtime's answer cannot be read: {err!r}") from err
+        raise RequorumError(f"cannot parse the container runtime's response: {err!r}") from err
 
 
 @composite
 def has_image(socket: str, image: str) -> bool:
-    """Whether an image is on this host; True where there is nothing to ask with. Raises RequorumError when the runtime
-    does not answer."""
+    """Return whether an image is present on this host. Without crictl or ctr, assume that it is.
+
+    Raises RequorumError if the runtime does not respond.
+    """
     name, argv = _client(socket)
     if not name:
         return True
@@ -130,52 +136,52 @@ def has_image(socket: str, image: str) -> bool:
         image = reference(image)
         return bool(ask(socket, [*argv, "images", "list", "--quiet", f"name=={image}"]).strip())
     if refuses(socket):
-        raise RequorumError(f"the container runtime does not answer: nothing listens at {socket}")
+        raise RequorumError(f"the container runtime is not responding: nothing is listening at {socket}")
     try:
         commands.run([*argv, "inspecti", image], seconds=SECONDS)
     except commands.ExitedNonZero as err:
         if "no such image" in err.detail.lower() or "code = NotFound" in err.detail:
             return False
-        raise RequorumError(f"the container runtime does not answer: {err}") from err
+        raise RequorumError(f"the container runtime is not responding: {err}") from err
     except commands.ProgramError as err:
-        raise RequorumError(f"the container runtime does not answer: {err}") from err
+        raise RequorumError(f"the container runtime is not responding: {err}") from err
     return True
 
 
 def reference(image: str) -> str:
-    """An image's name as containerd keeps it: with its registry, and with a tag or a digest, never both."""
+    """Return an image name in containerd's canonical form, which has a registry and either a tag or a digest."""
     name, at, digest = image.partition("@")
     first, slash, _ = name.partition("/")
     if not slash or not ("." in first or ":" in first or first == "localhost"):
         name = f"docker.io/{name}" if slash else f"docker.io/library/{name}"
-    folder, _, last = name.rpartition("/")
+    prefix, _, last = name.rpartition("/")
     last, _, tag = last.partition(":")
-    return f"{folder}/{last}@{digest}" if at else f"{folder}/{last}:{tag or 'latest'}"
+    return f"{prefix}/{last}@{digest}" if at else f"{prefix}/{last}:{tag or 'latest'}"
 
 
 @composite
 @time_limit(300.0)
 def copy_out(socket: str, image: str, names: Sequence[str], folder: Path) -> tuple[str, ...]:
-    """Copy programs out of an image into a folder; returns the names that were in it.
+    """Copy binaries from an image into a directory, and return the names of those that the image contains.
 
-    Raises RequorumError where that does not go: it takes containerd with its ctr.
+    This requires containerd and ctr. Raises RequorumError if the image cannot be mounted.
     """
     argv = ctr(socket)
     if not argv:
-        raise RequorumError(f"nothing here can open image {image}: there is no ctr", hint=_BRING)
-    view = folder / "image"
-    files.make_dir(view)
+        raise RequorumError(f"cannot open image {image}: containerd's ctr is not available on the host", hint=_BRING)
+    mount_point = folder / "image"
+    files.make_dir(mount_point)
     try:
-        _mount(socket, argv, reference(image), view)
-        return tuple(name for name in names if _copied(view, name, folder))
+        _mount(socket, argv, reference(image), mount_point)
+        return tuple(name for name in names if _copied(mount_point, name, folder))
     finally:
         with contextlib.suppress(commands.ProgramError):
-            commands.run([*argv, "images", "unmount", "--rm", str(view)], seconds=SECONDS)
-        files.remove_if_empty(view)
+            commands.run([*argv, "images", "unmount", "--rm", str(mount_point)], seconds=SECONDS)
+        files.remove_if_empty(mount_point)
 
 
-def _mount(socket: str, argv: Sequence[str], image: str, view: Path) -> None:
-    """Mount a view of an image by whichever snapshotter has it unpacked: the runtime's need not be the default one."""
+def _mount(socket: str, argv: Sequence[str], image: str, mount_point: Path) -> None:
+    """Mount an image, trying each snapshotter in turn, because the runtime may not use the default one."""
     reason = ""
     try:
         rows = [line.split() for line in ask(socket, [*argv, "plugins", "list"]).splitlines()]
@@ -184,21 +190,21 @@ def _mount(socket: str, argv: Sequence[str], image: str, view: Path) -> None:
     usable = [row[1] for row in rows if row and row[0] == "io.containerd.snapshotter.v1" and row[-1] == "ok"]
     for snapshotter in sorted(usable, key=lambda name: name != "overlayfs"):
         try:
-            commands.run([*argv, "images", "mount", f"--snapshotter={snapshotter}", image, str(view)], seconds=SECONDS)
+            commands.run(
+                [*argv, "images", "mount", f"--snapshotter={snapshotter}", image, str(mount_point)], seconds=SECONDS
+            )
         except commands.ProgramError as err:
             reason = str(err)
             continue
         return
-    raise RequorumError(
-        f"image {image} cannot be opened: {reason or 'containerd has no snapshotter that works'}", hint=_BRING
-    )
+    raise RequorumError(f"cannot open image {image}: {reason or 'containerd has no working snapshotter'}", hint=_BRING)
 
 
-def _copied(view: Path, name: str, folder: Path) -> bool:
-    path = commands.which(name, [f"{view}{place}" for place in IN_IMAGE])
+def _copied(mount_point: Path, name: str, directory: Path) -> bool:
+    path = commands.which(name, [f"{mount_point}{bin_dir}" for bin_dir in IN_IMAGE])
     if path is None:
         return False
-    target = folder / name
+    target = directory / name
     commands.run(["cp", "--dereference", str(path), f"{target}.part"], seconds=120.0)
     commands.run(["chmod", "0700", f"{target}.part"], seconds=10.0)
     commands.run(["mv", f"{target}.part", str(target)], seconds=10.0)

@@ -1,4 +1,4 @@
-"""Which data dir an etcd process was started on: by its command line, its environment and its configuration file."""
+"""Find a running etcd's data dir from its command line, environment and configuration file."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ MOST_OF_CONFIG = 1 << 20
 
 
 def is_etcd(pid: int) -> bool:
-    """Whether a process is a server of etcd, by the name of its program."""
+    """Return whether a process is an etcd server, judging by its program name."""
     program = os.path.basename(_words(pid)[0])
     return "etcd" in program and not program.startswith(("etcdctl", "etcdutl"))
 
@@ -36,37 +36,39 @@ def _environment(pid: int) -> dict[str, str]:
     return dict(pair.split("=", 1) for pair in raw.split("\0") if "=" in pair)
 
 
-def _flag(words: Sequence[str], name: str) -> str:
-    found = ""
-    for number, word in enumerate(words):
+def _flag(argv: Sequence[str], name: str) -> str:
+    last_value = ""
+    for position, word in enumerate(argv):
         key, equals, value = word.partition("=")
         if key in (f"-{name}", f"--{name}"):
-            found = value if equals else (words[number + 1] if number + 1 < len(words) else "")
-    return found
+            last_value = value if equals else (argv[position + 1] if position + 1 < len(argv) else "")
+    return last_value
 
 
 def data_dir_of(pid: int) -> str:
-    """The data dir as the process itself names it, made absolute; empty where that cannot be told.
+    """Return the absolute path of an etcd process's data dir as the process sees it, or an empty string if unknown.
 
-    etcd reads neither flags nor variables where it is given a configuration file (embed.ConfigFromFile).
+    etcd ignores flags and environment variables if it is given a configuration file (embed.ConfigFromFile).
     """
-    words, environment = _words(pid), _environment(pid)
-    config = _flag(words, "config-file") or environment.get("ETCD_CONFIG_FILE", "")
+    argv, environment = _words(pid), _environment(pid)
+    config = _flag(argv, "config-file") or environment.get("ETCD_CONFIG_FILE", "")
     if config:
-        folder = _of_config(_as_seen(pid, config))
+        data_dir = _of_config(_as_seen(pid, config))
     else:
-        name = _flag(words, "name") or environment.get("ETCD_NAME", "") or "default"
-        folder = _flag(words, "data-dir") or environment.get("ETCD_DATA_DIR", "") or f"{name}.etcd"
-    if not folder or folder.startswith("/"):
-        return folder
+        name = _flag(argv, "name") or environment.get("ETCD_NAME", "") or "default"
+        data_dir = _flag(argv, "data-dir") or environment.get("ETCD_DATA_DIR", "") or f"{name}.etcd"
+    if not data_dir or data_dir.startswith("/"):
+        return data_dir
     try:
-        return os.path.join(os.readlink(f"/proc/{pid}/cwd"), folder)
+        return os.path.join(os.readlink(f"/proc/{pid}/cwd"), data_dir)
     except OSError:
         return ""
 
 
 def _as_seen(pid: int, path: str) -> str:
-    """A path of a process, from here: it may have a root of its own."""
+    """Translate a path used by another process, which may have a different root, into a path that this process can
+    open.
+    """
     return f"/proc/{pid}/root{path}" if path.startswith("/") else f"/proc/{pid}/cwd/{path}"
 
 
@@ -79,9 +81,10 @@ def _of_config(path: str) -> str:
 
 
 def data_dir_in(raw: bytes) -> str:
-    """Return the data dir in a config file; empty if it is not found.
+    """Return the data dir set by an etcd configuration file, or an empty string if none is found.
 
-    Hosts have no YAML parser, so aliases and merges are not followed. This only supplements the search by open files.
+    Hosts have no YAML parser, so aliases and merge keys are not resolved. That is acceptable because etcd processes are
+    also detected by their open files.
     """
     text = raw.decode("utf-16" if raw[:2] in (b"\xff\xfe", b"\xfe\xff") else "utf-8", "replace").lstrip("\ufeff")
     text = "\n".join(line for line in text.splitlines() if line.strip()[:1] not in ("", "#", "%"))
@@ -103,7 +106,7 @@ def _scalar(source: str) -> str:
 
 
 def same_paths(pid: int) -> bool:
-    """Whether a path means the same to a process as it does here: it is in no container with mounts of its own."""
+    """Return whether another process shares this process's mount namespace."""
     try:
         return os.readlink(f"/proc/{pid}/ns/mnt") == os.readlink("/proc/self/ns/mnt")
     except OSError:
@@ -111,21 +114,23 @@ def same_paths(pid: int) -> bool:
 
 
 def runs_on(pid: int, folders: Sequence[Path]) -> bool:
-    """Whether an etcd was started on one of these folders, whatever it has open now."""
-    named = data_dir_of(pid)
-    if not named:
+    """Return whether an etcd process is configured with one of ``directories`` as its data dir, regardless of its open
+    files.
+    """
+    data_dir = data_dir_of(pid)
+    if not data_dir:
         return False
     if same_paths(pid):
-        return os.path.realpath(named) in {os.path.realpath(path) for path in folders}
+        return os.path.realpath(data_dir) in {os.path.realpath(path) for path in folders}
     try:
-        status = os.stat(_as_seen(pid, named))
+        status = os.stat(_as_seen(pid, data_dir))
     except OSError:
         return False
     return any(_same(status, path) for path in folders)
 
 
-def _same(info: os.stat_result, folder: Path) -> bool:
+def _same(info: os.stat_result, directory: Path) -> bool:
     try:
-        return os.path.samestat(info, os.stat(folder))
+        return os.path.samestat(info, os.stat(directory))
     except OSError:
         return False

@@ -1,7 +1,7 @@
-"""Changes to a host's files that are on disk once they are reported done.
+"""Read files on a host, and change them durably.
 
-Only what is named here changes a member's disk: a file written whole under another name and renamed, a rename, a copy,
-a new folder, the removal of something that a run itself made.
+A member's disk is changed only by atomic writes, renames, copies, new directories, and the removal of files that a run
+created. A durable change is synced to disk before the function returns.
 """
 
 from __future__ import annotations
@@ -23,13 +23,13 @@ from requorum.hosts.timeouts import part, time_limit
 _FICLONE = 0x40049409
 _BLOCK = 4 << 20
 MOST_READ = 8 << 20
-"""Bytes: no configuration, journal or plan is larger."""
+"""The maximum size of a file that is read in full. No configuration file, journal or plan is larger."""
 _RENAME_NOREPLACE = 1
 _AT_FDCWD = -100
 
 
 def fsync_dir(path: Path) -> None:
-    """Make a folder's entries durable."""
+    """Sync a directory's entries to disk."""
     fd = os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
     try:
         os.fsync(fd)
@@ -39,7 +39,7 @@ def fsync_dir(path: Path) -> None:
 
 @part
 def make_dir(path: Path, mode: int = 0o700) -> None:
-    """Make a folder (and its parents), durable; one that is there already stays as it is."""
+    """Durably create a directory and its parents. An existing directory is left unchanged."""
     if path.is_dir():
         return
     make_dir(path.parent, mode)
@@ -47,7 +47,7 @@ def make_dir(path: Path, mode: int = 0o700) -> None:
         path.mkdir(mode)
     except FileExistsError:
         if path.is_dir():
-            return  # somebody else was faster
+            return  # created concurrently
         raise
     path.chmod(mode)
     fsync_dir(path.parent)
@@ -55,42 +55,41 @@ def make_dir(path: Path, mode: int = 0o700) -> None:
 
 @part
 def read_file(path: Path) -> bytes:
-    """A file's bytes; a pipe or a device is refused with an OSError, never waited for, and so is what is larger than any
-    configuration or journal."""
+    """Return a file's contents. Raises OSError, without blocking, for a pipe, a device or an oversized file."""
     with open(path, "rb", opener=open_regular) as file:
         if os.fstat(file.fileno()).st_size > MOST_READ:
             raise OSError(errno.EFBIG, os.strerror(errno.EFBIG), str(path))
-        return file.read()  # no size is named: the kernel refuses large ones for what lies in /proc/sys
+        return file.read()  # no size argument, because the kernel rejects large reads in /proc/sys
 
 
 @part
 def read_begin(path: Path, size: int) -> bytes:
-    """The first bytes of a file."""
+    """Return the first ``size`` bytes of a file."""
     with open(path, "rb", opener=open_regular) as file:
         return file.read(size)
 
 
 def read_end(path: Path, size: int) -> bytes:
-    """The last whole lines of a file, ``size`` bytes at most."""
+    """Return at most ``size`` bytes from the end of a file, starting at a line boundary."""
     with open(path, "rb", opener=open_regular) as file:
         file.seek(max(file.seek(0, 2) - size - 1, 0))
         return whole_lines(file.read(size + 1), size)
 
 
 def whole_lines(end: bytes, size: int) -> bytes:
-    """What is whole of the end of a file, read with one byte more than ``size``: a line that is cut is left out."""
+    """Drop the incomplete first line from ``tail``, which holds up to ``size + 1`` bytes from the end of a file."""
     return end.partition(b"\n")[2] if len(end) > size else end
 
 
 @part
 def there(path: Path) -> bool:
-    """Whether something has this name, a dangling link too."""
+    """Return whether a path exists. A dangling symlink counts as existing."""
     return os.path.lexists(path)
 
 
 @part
 def names_in(path: Path) -> list[str]:
-    """The names in a folder; none when there is no such folder."""
+    """Return the sorted names in a directory, or an empty list if the directory does not exist."""
     try:
         return sorted(os.listdir(path))
     except (FileNotFoundError, NotADirectoryError):
@@ -98,44 +97,44 @@ def names_in(path: Path) -> list[str]:
 
 
 def aside(path: Path, run: str) -> Path:
-    """Where a run keeps a file of configuration that it changes."""
+    """Return the path at which a run keeps the original of a configuration file that it changes."""
     return path.with_name(f"{path.name}.requorum-{run}")
 
 
 def newest_aside(path: Path) -> Path:
-    """A file of configuration, or the newest that a run set aside where it is missing."""
+    """Return the path of a configuration file or, if the file is missing, of its newest set-aside copy."""
     if not path.exists():
-        kept = list(path.parent.glob(f"{path.name}.requorum-*"))
-        if kept:
-            return max(kept, key=lambda entry: entry.stat().st_ctime_ns)
+        originals = list(path.parent.glob(f"{path.name}.requorum-*"))
+        if originals:
+            return max(originals, key=lambda entry: entry.stat().st_ctime_ns)
     return path
 
 
 def keep_aside(path: Path, run: str) -> None:
-    """Keep a file as it is under another name, before it is replaced by a changed one: it is never missing meanwhile."""
-    kept = aside(path, run)
-    if os.path.lexists(path) and not os.path.lexists(kept):
-        os.link(path, kept, follow_symlinks=False)
+    """Preserve a file before a run replaces it. A hard link is used, so the original path never disappears."""
+    original = aside(path, run)
+    if os.path.lexists(path) and not os.path.lexists(original):
+        os.link(path, original, follow_symlinks=False)
         fsync_dir(path.parent)
 
 
 def put_back(path: Path, run: str) -> None:
-    """Put a file of configuration back as it was before a run; one that the run did not touch stays."""
-    kept = aside(path, run)
-    if os.path.lexists(kept):
-        os.replace(kept, path)
+    """Restore a configuration file that a run set aside. Do nothing if the run did not change the file."""
+    original = aside(path, run)
+    if os.path.lexists(original):
+        os.replace(original, path)
         fsync_dir(path.parent)
 
 
 def part_of(path: Path) -> Path:
-    """Where a file is written before it takes its name; left behind only by a process that was killed."""
+    """Return the temporary path at which a file is written before it is renamed to ``path``."""
     return path.with_name(f".{path.name}.part")
 
 
 @time_limit(120.0)
 @part
 def write_durably(path: Path, data: bytes, mode: int = 0o600) -> None:
-    """Write a file whole or not at all."""
+    """Write a file atomically and sync it to disk."""
     part = part_of(path)
     _write(part, data, mode)
     os.replace(part, path)
@@ -151,19 +150,19 @@ def _write(path: Path, data: bytes, mode: int) -> None:
         os.fsync(fd)
 
 
-def write_like(path: Path, data: bytes, like: Path) -> None:
-    """Write a file whole or not at all, with the owner, mode and extended attributes of another."""
+def write_like(path: Path, data: bytes, reference: Path) -> None:
+    """Write a file atomically, with the owner, mode and extended attributes of ``reference``."""
     part = part_of(path)
     remove_made(part)
     _write(part, data, 0o600)
-    copy_xattrs(like, part)
-    own_like(part, like.stat())
+    copy_xattrs(reference, part)
+    own_like(part, reference.stat())
     os.replace(part, path)
     fsync_dir(path.parent)
 
 
 def create_exclusively(path: Path, data: bytes) -> bool:
-    """Write a new file, durable; False when it exists already. Atomic: nobody sees half of it."""
+    """Create a file atomically and durably. Return False if it already exists."""
     part = path.with_name(f".{path.name}.{os.getpid()}.part")
     write_durably(part, data)
     try:
@@ -177,7 +176,7 @@ def create_exclusively(path: Path, data: bytes) -> bool:
 
 
 def rename_durably(source: Path, target: Path) -> None:
-    """Rename within one file system, durable; never over something that is there (FileExistsError)."""
+    """Durably rename a path within one file system. Raises FileExistsError if the target exists."""
     rename(source, target)
     fsync_dir(target.parent)
     if source.parent != target.parent:
@@ -185,7 +184,7 @@ def rename_durably(source: Path, target: Path) -> None:
 
 
 def replace_durably(source: Path, target: Path) -> None:
-    """Rename within one file system, durable, over what has the name now."""
+    """Durably rename a path within one file system, replacing any existing target."""
     os.replace(source, target)
     fsync_dir(target.parent)
     if source.parent != target.parent:
@@ -193,18 +192,18 @@ def replace_durably(source: Path, target: Path) -> None:
 
 
 def link_durably(source: Path, target: Path) -> None:
-    """Give a file a second name, durable; never one that is taken (FileExistsError)."""
+    """Durably create a hard link. Raises FileExistsError if the target exists."""
     os.link(source, target, follow_symlinks=False)
     fsync_dir(target.parent)
 
 
 def rename(source: Path, target: Path) -> None:
-    """Rename, never over something that is there (FileExistsError). Durable once both folders are synced."""
+    """Rename a path, or raise FileExistsError if the target exists. The caller must sync both directories."""
     libc = ctypes.CDLL(None, use_errno=True)
-    call = getattr(libc, "renameat2", None)
-    if call is not None:
-        done = call(_AT_FDCWD, os.fsencode(source), _AT_FDCWD, os.fsencode(target), _RENAME_NOREPLACE)
-        if done == 0:
+    renameat2 = getattr(libc, "renameat2", None)
+    if renameat2 is not None:
+        status = renameat2(_AT_FDCWD, os.fsencode(source), _AT_FDCWD, os.fsencode(target), _RENAME_NOREPLACE)
+        if status == 0:
             return
         code = ctypes.get_errno()
         if code not in (errno.EINVAL, errno.ENOSYS):
@@ -216,35 +215,35 @@ def rename(source: Path, target: Path) -> None:
 
 @time_limit(1800.0)
 def copy_durably(source: Path, target: Path, mode: int = 0o600) -> None:
-    """Copy a file's bytes to a new file (a reflink where the file system can, never a hard link), durable."""
-    with source.open("rb") as read:
+    """Durably copy a file's contents to a new file. The copy is a reflink if possible, and never a hard link."""
+    with source.open("rb") as reader:
         fd = os.open(target, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, mode)
-        with open(fd, "wb", buffering=0) as write:
+        with open(fd, "wb", buffering=0) as writer:
             try:
-                fcntl.ioctl(fd, _FICLONE, read.fileno())
+                fcntl.ioctl(fd, _FICLONE, reader.fileno())
             except OSError:
-                while block := read.read(_BLOCK):
+                while block := reader.read(_BLOCK):
                     view = memoryview(block)
                     while view:
-                        view = view[write.write(view) :]
+                        view = view[writer.write(view) :]
             os.fsync(fd)
     fsync_dir(target.parent)
 
 
 def xattr_names(path: Path) -> list[str]:
-    """Return the names of a file's extended attributes, without following a link. Python reads them only on Linux."""
+    """Return the names of a file's extended attributes, without following symlinks. The list is empty except on Linux."""
     return os.listxattr(path, follow_symlinks=False) if hasattr(os, "listxattr") else []
 
 
 def copy_xattrs(source: Path, target: Path) -> None:
-    """Give a file the extended attributes of another, as far as the kernel lets anybody."""
+    """Copy extended attributes from ``source`` to ``target``, skipping any that the kernel refuses to set."""
     for name in xattr_names(source):
         with contextlib.suppress(PermissionError):  # security.* labels that only the kernel may set
             os.setxattr(target, name, os.getxattr(source, name, follow_symlinks=False), follow_symlinks=False)
 
 
 def own_like(path: Path, info: os.stat_result) -> None:
-    """Give a file the owner and the mode of another."""
+    """Set a file's owner, group and mode to those in ``info``."""
     if (path.lstat().st_uid, path.lstat().st_gid) != (info.st_uid, info.st_gid):
         os.chown(path, info.st_uid, info.st_gid)
     path.chmod(stat.S_IMODE(info.st_mode))
@@ -253,7 +252,7 @@ def own_like(path: Path, info: os.stat_result) -> None:
 @time_limit(600.0)
 @part
 def remove_made(path: Path) -> None:
-    """Remove a folder or file that a run itself made; one that is not there is fine."""
+    """Remove a file or directory tree if it exists. Use this only for paths that a run created."""
     if path.is_dir() and not path.is_symlink():
         shutil.rmtree(path)
     else:
@@ -265,7 +264,7 @@ def remove_made(path: Path) -> None:
 
 @time_limit(1800.0)
 def sha256_of(path: Path) -> str:
-    """The sha256 of a file, in hexadecimal."""
+    """Return the SHA-256 hex digest of a file."""
     digest = hashlib.sha256()
     with path.open("rb", buffering=0) as file:
         while block := file.read(_BLOCK):
@@ -274,52 +273,52 @@ def sha256_of(path: Path) -> str:
 
 
 def same_content(path: Path, other: Path) -> bool:
-    """Whether two files hold the same bytes."""
-    with path.open("rb", buffering=0) as file, other.open("rb", buffering=0) as against:
-        if os.fstat(file.fileno()).st_size != os.fstat(against.fileno()).st_size:
+    """Return whether two files have identical contents."""
+    with path.open("rb", buffering=0) as file, other.open("rb", buffering=0) as other_file:
+        if os.fstat(file.fileno()).st_size != os.fstat(other_file.fileno()).st_size:
             return False
         while block := file.read(_BLOCK):
-            if block != against.read(_BLOCK):
+            if block != other_file.read(_BLOCK):
                 return False
     return True
 
 
 def size_of(path: str) -> int:
-    """The bytes of one file."""
+    """Return the size of a file in bytes."""
     return os.stat(path).st_size
 
 
 def free_bytes(path: Path) -> int:
-    """The bytes that may still be written where ``path`` (or its nearest parent that exists) lies."""
+    """Return the bytes available on the file system that contains ``path`` or its nearest existing parent."""
     while not path.exists():
         path = path.parent
-    room = os.statvfs(path)
-    return room.f_bavail * room.f_frsize
+    stats = os.statvfs(path)
+    return stats.f_bavail * stats.f_frsize
 
 
 @part
 def remove_if_empty(folder: Path) -> None:
-    """Remove a folder that has nothing in it; any other stays."""
+    """Remove a directory if it is empty."""
     with contextlib.suppress(OSError):
         folder.rmdir()
         fsync_dir(folder.parent)
 
 
 def may_write(folder: Path, user: str) -> bool:
-    """Whether a user, by name or number, may make and remove entries in a folder, by its owner and mode."""
+    """Return whether a directory's owner and mode let ``user``, a name or uid, create and remove entries in it."""
     groups: list[int] = []
     try:
         if user.isdigit():
-            number = int(user)
+            uid = int(user)
         else:
-            who = pwd.getpwnam(user)
-            number, groups = who.pw_uid, os.getgrouplist(user, who.pw_gid)
+            account = pwd.getpwnam(user)
+            uid, groups = account.pw_uid, os.getgrouplist(user, account.pw_gid)
     except KeyError:
         return False
     info = folder.stat()
-    if number == 0:
+    if uid == 0:
         return True
-    if info.st_uid == number:
+    if info.st_uid == uid:
         return info.st_mode & 0o300 == 0o300
     if info.st_gid in groups:
         return info.st_mode & 0o030 == 0o030
@@ -327,7 +326,7 @@ def may_write(folder: Path, user: str) -> bool:
 
 
 def size_if_there(path: Path) -> int:
-    """The bytes of a file; 0 when there is none."""
+    """Return the size of a file in bytes, or 0 if it does not exist."""
     try:
         return path.stat().st_size
     except FileNotFoundError:
@@ -336,9 +335,9 @@ def size_if_there(path: Path) -> int:
 
 @time_limit(1800.0)
 def finish_part(part: Path, target: Path, sha256: str, found: str = "") -> bool:
-    """Give a file that arrived its name, durable, if it is the right one; a wrong one is removed. Returns which.
+    """Verify a received file and durably rename it to ``target``. If its checksum is wrong, delete it and return False.
 
-    ``found`` is its sha256 where that was computed while it arrived.
+    Pass ``known_sha256`` if the checksum was already computed during the transfer.
     """
     if (found or sha256_of(part)) != sha256:
         remove_made(part)
@@ -352,5 +351,5 @@ def finish_part(part: Path, target: Path, sha256: str, found: str = "") -> bool:
 
 
 def make_executable(path: Path) -> None:
-    """Let the owner run a file."""
+    """Make a file executable, and accessible only to its owner."""
     path.chmod(0o700)

@@ -1,7 +1,7 @@
-"""One process at a time acts on a host for a run: it keeps a file locked as long as it lives, and what it began with it.
+"""Use a file lock to ensure that only one process at a time works on a host for a run.
 
-A connection that drops leaves its work behind. Whoever comes next waits for that, and says for whom, since when, until when
-and how to end it. Runs on the hosts: Python 3.8, standard library only.
+The agent holds the lock until it has finished its work and exited, even if its connection drops. The next connection
+waits for the lock, and shows the operator which process is running and how to stop it.
 """
 
 from __future__ import annotations
@@ -26,18 +26,21 @@ _HELD: dict[str, int] = {}
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Worker:
-    """A process that is at work on a host (0: unknown), what it does, and for how many seconds already."""
+    """A process that keeps a host's lock busy. ``pid`` is 0 if unknown, and ``seconds`` is the age of the process."""
 
     pid: int
     doing: str
     seconds: float
 
     def __str__(self) -> str:
-        return f"{self.doing[:200]!r} (pid {self.pid or 'unknown'}, for {self.seconds:.0f} s)"
+        return f"{self.doing[:200]!r} (pid {self.pid or 'unknown'}, running for {self.seconds:.0f} s)"
 
 
 def hold(path: str, seconds: float = TRY_SECONDS) -> Worker | None:
-    """Keep a file locked until this process ends; returns who has it where that is somebody else after some seconds."""
+    """Lock a file until it is released or this process exits.
+
+    Return None on success, or the current holder if the lock is still taken after ``seconds``.
+    """
     if path in _HELD:
         return None
     try:
@@ -45,48 +48,50 @@ def hold(path: str, seconds: float = TRY_SECONDS) -> Worker | None:
     except OSError as err:
         if err.errno != errno.EROFS:
             raise
-        return None  # nobody can do anything there
+        return None  # no lock is needed, because no process can write to this file system
     for _ in attempts(seconds, 0.05):
         try:
             fcntl.flock(fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
         except BlockingIOError:
             continue
-        with contextlib.suppress(OSError):  # a full disk
+        with contextlib.suppress(OSError):  # the disk may be full
             os.ftruncate(fd, 0)
             os.pwrite(fd, str(os.getpid()).encode(), 0)
         _HELD[path] = fd
         return None
-    worker = _worker(fd)
+    holder = _worker(fd)
     os.close(fd)
-    return worker
+    return holder
 
 
 def let_go(path: str) -> None:
-    """Let others have it."""
+    """Release the lock on ``path`` if this process holds it."""
     fd = _HELD.pop(path, None)
     if fd is not None:
         os.close(fd)
 
 
 def wait(host: str, hold: Callable[[], Worker | None], tell: Callable[[str], object]) -> None:
-    """Hold a file once whoever has it is done; raises RequorumError when that takes too long."""
+    """Call ``try_acquire`` until it obtains the lock. Raises RequorumError after :data:`WAIT_SECONDS`."""
     deadline = time.monotonic() + HOLD_SECONDS
-    told = False
-    while (worker := hold()) is not None:
-        end_it = f"kill {worker.pid or 'PID'} on {host} ends it"
+    notified = False
+    while (holder := hold()) is not None:
+        kill_hint = f"run `kill {holder.pid or 'PID'}` on {host} to stop the process"
         if time.monotonic() > deadline:
             raise RequorumError(
-                f"{host}: work of an earlier connection does not end there: {worker}",
-                hint=f"{end_it}; then type the command again",
+                f"{host}: a process from an earlier connection is still running: {holder}",
+                hint=f"{kill_hint}, then rerun the command",
             )
-        if not told:
+        if not notified:
             until = time.strftime("%H:%M", time.localtime(time.time() + HOLD_SECONDS))
-            tell(f"{host}: waiting until {until} for what an earlier connection left at work: {worker}; {end_it}")
-        told = True
+            tell(f"{host}: waiting until {until} for a process from an earlier connection: {holder}; {kill_hint}")
+        notified = True
 
 
 def _worker(fd: int) -> Worker:
-    """The process that has the lock; what it has started says more than its own name."""
+    """Describe the process that holds the lock. If it has a child, describe that instead, since it shows the actual
+    work.
+    """
     try:
         pid = int(os.pread(fd, 20, 0) or 0)
     except ValueError:

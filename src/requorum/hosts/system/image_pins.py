@@ -1,11 +1,11 @@
-"""Container images that must outlast a fence: on a disk that is rather full, kubelet deletes those that no container uses.
+"""Protect container images while etcd is fenced, because kubelet deletes unused images when disk space is low.
 
-kubelet spares an image that containerd calls pinned. Each run adds a label of its own to the pin, so that two runs may share a
-host, and a pin that somebody else had set stays. Old versions of containerd know no pins (1.6.20, measured): for them a run can
-keep a spare, the same image in a namespace that kubelet does not see, which takes no more room.
+kubelet keeps images that containerd reports as pinned. Each run adds its own label to a pin, so two runs can share a
+host and existing pins are preserved. Older containerd versions do not support pins (observed with 1.6.20). For those, a
+run can keep a spare: the same image in a namespace that kubelet does not see. A spare takes no extra space.
 
-All of this takes containerd with its ctr; elsewhere nothing is done. Every function raises RequorumError when containerd does
-not answer.
+Pins and spares require containerd and ctr, and are skipped otherwise. The functions raise RequorumError if containerd
+does not respond.
 """
 
 from __future__ import annotations
@@ -20,13 +20,13 @@ from requorum.hosts.timeouts import composite, time_limit
 
 PIN = "io.cri-containerd.pinned"
 _OURS = "requorum/pinned-by-"
-"""With a run's name, the label of each run that holds a pin."""
+"""The prefix of the label that records which run holds a pin. The run's name follows it."""
 _COPY_SECONDS = 120.0
 
 
 @composite
 def setting(name: str) -> str:
-    """A string in containerd's configuration, by a pattern of its name; empty where that cannot be told."""
+    """Return the containerd setting whose key matches the regular expression ``name``, or an empty string if unknown."""
     program = commands.which("containerd", cri.FOLDERS)
     with contextlib.suppress(commands.ProgramError):
         dump = commands.run([program, "config", "dump"], seconds=cri.SECONDS).out if program else ""
@@ -38,8 +38,11 @@ def setting(name: str) -> str:
 @composite
 @time_limit(900.0)
 def missing(socket: str, image: str) -> str:
-    """The image that a pod lacks on this host, its own or that of every pod's sandbox; empty where neither is known to. What any
-    run has a spare of is brought back first."""
+    """Return the name of a missing image that a pod needs: either ``image`` or the sandbox image.
+
+    Deleted images are first restored from the spares of any run. The result is empty if neither image is known to be
+    missing.
+    """
     ctr = cri.ctr(socket)
     for namespace in cri.ask(socket, [*ctr, "namespaces", "list", "--quiet"]).split() if ctr else ():
         if namespace.startswith("requorum"):
@@ -54,18 +57,21 @@ def missing(socket: str, image: str) -> str:
 @composite
 @time_limit(900.0)
 def pin(socket: str, wanted: Sequence[str], run: str, *, spares: bool) -> tuple[str, ...]:
-    """Pin some images and that of their sandboxes; returns those that are there. One that is gone comes back from its spare."""
+    """Pin the given images and the sandbox image, and return those that are present.
+
+    With ``spares``, also keep a spare copy of each image, and restore deleted images from their spares.
+    """
     ctr = cri.ctr(socket)
     if not ctr:
         return ()
-    kept = _restore_spares(socket, _spares(socket, run)) if spares else []
+    spare_names = _restore_spares(socket, _spares(socket, run)) if spares else []
     labels = _labels(socket)
     names = [name for name in map(cri.reference, wanted) if name in labels] + _pause_images(labels)
     for name in names:
         pinned_by_another = PIN in labels[name] and not _holders(labels[name])
         if not pinned_by_another and _OURS + run not in labels[name]:
             cri.ask(socket, [*ctr, "images", "label", name, f"{PIN}=pinned", f"{_OURS}{run}=true"])
-        if spares and name not in kept:
+        if spares and name not in spare_names:
             _copy(name, ctr, _spares(socket, run))
     return tuple(names)
 
@@ -73,31 +79,31 @@ def pin(socket: str, wanted: Sequence[str], run: str, *, spares: bool) -> tuple[
 @composite
 @time_limit(900.0)
 def unpin(socket: str, run: str) -> None:
-    """Take away the pins and the spares of a run; an image stays pinned while another run holds it."""
+    """Remove a run's pins and spare images. An image stays pinned while another run has a pin on it."""
     ctr = cri.ctr(socket)
     if not ctr:
         return
-    kept = _restore_spares(socket, _spares(socket, run))
+    spare_names = _restore_spares(socket, _spares(socket, run))
     for name, labels in _labels(socket).items():
         if _OURS + run in labels:
-            last = [f"{PIN}="] if _holders(labels) == 1 else []
-            cri.ask(socket, [*ctr, "images", "label", name, f"{_OURS}{run}=", *last])
-    if kept:
-        cri.ask(socket, [*_spares(socket, run), "images", "remove", "--sync", *kept])
+            clear_pin = [f"{PIN}="] if _holders(labels) == 1 else []
+            cri.ask(socket, [*ctr, "images", "label", name, f"{_OURS}{run}=", *clear_pin])
+    if spare_names:
+        cri.ask(socket, [*_spares(socket, run), "images", "remove", "--sync", *spare_names])
         cri.ask(socket, [*ctr, "namespaces", "remove", f"requorum-{run}"])
 
 
 @composite
 def pins(socket: str) -> tuple[tuple[str, str], ...]:
-    """Return the run and the image of each pin that a run holds."""
+    """Return a (run, image) pair for each pin that requorum has set."""
     if not cri.ctr(socket):
         return ()
-    labelled = [(label, name) for name, labels in _labels(socket).items() for label in labels]
-    return tuple((label[len(_OURS) :], name) for label, name in labelled if label.startswith(_OURS))
+    labeled = [(label, name) for name, labels in _labels(socket).items() for label in labels]
+    return tuple((label[len(_OURS) :], name) for label, name in labeled if label.startswith(_OURS))
 
 
 def _labels(socket: str) -> dict[str, list[str]]:
-    """The names of each image's labels, by the image's name."""
+    """Return a mapping from each image name to the names of its labels."""
     rows = cri.ask(socket, [*cri.ctr(socket), "images", "list"]).splitlines()[1:]
     return {row.split()[0]: re.findall(r"[\s,]([^\s,=]+)=", row) for row in rows if row.strip()}
 
@@ -106,10 +112,14 @@ def _holders(labels: Sequence[str]) -> int:
     return sum(label.startswith(_OURS) for label in labels)
 
 
-def _pause_images(there: dict[str, list[str]]) -> list[str]:
-    """By their usual name first: containerd may run with another configuration than the one that it prints."""
-    usual = [name for name in there if re.search(r"pause[^/@]*:[^/@]*$", name)]
-    return usual or [name for name in [cri.reference(setting("sandbox(?:_image)?"))] if name in there]
+def _pause_images(present: dict[str, list[str]]) -> list[str]:
+    """Return the sandbox images that are present.
+
+    The conventional name "pause" is tried first, because containerd's running configuration may differ from the one it
+    prints.
+    """
+    by_name = [name for name in present if re.search(r"pause[^/@]*:[^/@]*$", name)]
+    return by_name or [name for name in [cri.reference(setting("sandbox(?:_image)?"))] if name in present]
 
 
 def _spares(socket: str, run: str) -> list[str]:
@@ -117,18 +127,21 @@ def _spares(socket: str, run: str) -> list[str]:
 
 
 def _restore_spares(socket: str, spares: Sequence[str]) -> list[str]:
-    """Bring back what kubelet has deleted; returns the names of all spares that this ctr sees."""
-    kept = cri.ask(socket, [*spares, "images", "list", "--quiet"]).split()
-    there = _labels(socket) if kept else {}
-    for name in kept:
-        if name not in there:
+    """Restore deleted images from a namespace of spare copies, and return the names of all images in that namespace."""
+    spare_names = cri.ask(socket, [*spares, "images", "list", "--quiet"]).split()
+    present = _labels(socket) if spare_names else {}
+    for name in spare_names:
+        if name not in present:
             _copy(name, spares, cri.ctr(socket))
-    return kept
+    return spare_names
 
 
 def _copy(image: str, source: Sequence[str], target: Sequence[str]) -> None:
-    """It fails where containerd discards layers once they are unpacked; whoever needs the image asks for it afterwards."""
-    out = shlex.join([*source, "images", "export", "-", image])
-    into = shlex.join([*target, "images", "import", "--no-unpack", "-"])
+    """Copy an image between namespaces, ignoring failures. Callers that need the image must check for it afterward.
+
+    The copy fails if containerd discards layers after unpacking them.
+    """
+    export_command = shlex.join([*source, "images", "export", "-", image])
+    import_command = shlex.join([*target, "images", "import", "--no-unpack", "-"])
     with contextlib.suppress(commands.ProgramError):
-        commands.run(["sh", "-c", f"{out} | {into}"], seconds=_COPY_SECONDS)
+        commands.run(["sh", "-c", f"{export_command} | {import_command}"], seconds=_COPY_SECONDS)

@@ -1,7 +1,8 @@
-"""A member's own files, and nothing else that lies in their folders: listed, moved, copied and compared.
+"""List, move, copy and compare a member's etcd files, without touching unrelated files in the same directories.
 
-etcd keeps them in two flat folders, ``member/snap`` and the WAL dir. Each of these may be a link, a mount, or hold what others
-put there, and so may every folder above it: folders stay what they are and where they are, only files are moved.
+etcd keeps its files in two flat directories: ``member/snap`` and the WAL directory. The ``wal`` parameter selects
+between them. These directories and their parents may be symlinks or mount points, or may contain other data. They
+therefore stay in place, and only files are moved.
 """
 
 from __future__ import annotations
@@ -21,39 +22,43 @@ from requorum.hosts.system.files import copy_durably, copy_xattrs, fsync_dir, ma
 from requorum.hosts.timeouts import time_limit
 
 STAYS = ("lost+found", ".requorum")
-"""What stays in a folder that is a mount root when all else is moved."""
+"""The entries at the root of a mounted file system that are never moved."""
 _GET_FLAGS = 0x80086601
-"""``FS_IOC_GETFLAGS`` of linux/fs.h, with the two flags below."""
+"""The ``FS_IOC_GETFLAGS`` ioctl from linux/fs.h."""
 _IMMUTABLE, _APPEND_ONLY = 0x10, 0x20
 
 
 def names_in(folder: Path, *, log: bool, others: bool = False) -> list[str]:
-    """The names of etcd's own files in a member's folder of logs, or of snapshots; with ``others`` all that lies there."""
+    """Return the names of etcd's files in a WAL or snap directory. With ``others``, include unrelated files too."""
     try:
-        found = sorted(os.listdir(folder))
+        names = sorted(os.listdir(folder))
     except (FileNotFoundError, NotADirectoryError):
         return []
     if others:
-        return [name for name in found if name not in STAYS]
-    return [name for name in found if is_own(name, log=log)]
+        return [name for name in names if name not in STAYS]
+    return [name for name in names if is_own(name, log=log)]
 
 
 def sizes_of(folder: Path, *, log: bool) -> tuple[str, ...]:
-    """A member's own files as NAME BYTES. Inodes would tell more, and call a disk wrong that was copied to another meanwhile."""
+    """Return "NAME BYTES" for each of etcd's files in a directory.
+
+    Inode numbers are omitted, so that the listing still matches after the data is copied to a new disk.
+    """
     return tuple(f"{name} {os.lstat(folder / name).st_size}" for name in names_in(folder, log=log))
 
 
 def is_own(name: str, *, log: bool) -> bool:
-    """Whether etcd makes a file of this name in its folder of logs, or of snapshots."""
+    """Return whether etcd creates a file with this name in its WAL directory (with ``wal``) or its snap directory."""
     return ownfiles.is_own(name, in_wal_dir=True) if log else ownfiles.is_own(f"member/snap/{name}")
 
 
 @time_limit(600.0)
 def move(source: Path, target: Path, work: Path, *, log: bool, others: bool = False) -> int:
-    """Move a member's own files to another folder on the same file system, durable; returns how many.
+    """Durably move etcd's files to another directory on the same file system, and return how many were moved.
 
-    The new folder gets owner, mode and labels of the old one, which stays, and so do those above it. What was moved before
-    stays moved; nothing is moved over something that is there (FileExistsError). ``work`` is the run's folder.
+    ``target`` and its new parents get the owners, modes and labels of ``source`` and its parents, which stay in place.
+    An interrupted move can be repeated. Raises FileExistsError instead of overwriting a file. ``work`` is the run's
+    directory.
     """
     if not source.is_dir():
         return 0
@@ -62,22 +67,24 @@ def move(source: Path, target: Path, work: Path, *, log: bool, others: bool = Fa
     names = names_in(source, log=log, others=others)
     for name in names:
         files.rename(source / name, target / name)
-    for folder in (target, source) if names else ():
-        fsync_dir(folder)
+    for directory in (target, source) if names else ():
+        fsync_dir(directory)
     return len(names)
 
 
 @time_limit(3600.0)
 def copy(source: Path, target: Path, work: Path, *, log: bool) -> int:
-    """Copy a member's own files to a new folder, whole or not at all; returns how many. One that is there stays as it is."""
+    """Atomically copy etcd's files to a new directory, and return how many were copied. Do nothing if ``target``
+    exists.
+    """
     if target.is_dir() or not source.is_dir():
         return 0
     names = names_in(source, log=log)
-    need, free = sum(os.stat(source / name).st_blocks * 512 for name in names), files.free_bytes(target)
-    if need > free:
+    needed, free = sum(os.stat(source / name).st_blocks * 512 for name in names), files.free_bytes(target)
+    if needed > free:
         raise OSError(
             errno.ENOSPC,
-            f"No space left on device for a copy: {need} bytes are needed, {free} are free",
+            f"No space left on device: the copy needs {needed} bytes, but only {free} are free",
             os.fspath(target),
         )
     make_dir(work)
@@ -87,8 +94,11 @@ def copy(source: Path, target: Path, work: Path, *, log: bool) -> int:
 
 @time_limit(3600.0)
 def part_from_others(folder: Path, work: Path, *, log: bool) -> int:
-    """Let own files that have a second name (a backup by ``cp -al``) be files of their own: etcd writes to them in place, and
-    would change the other, too. Returns how many. They are copied in ``work``, on the same file system."""
+    """Replace each hard-linked etcd file with an independent copy, and return how many were replaced.
+
+    etcd writes in place, so it would otherwise also modify a backup made with ``cp -al``. The copies are staged in
+    ``work``, which must be on the same file system.
+    """
     shared = [name for name in names_in(folder, log=log) if os.stat(folder / name).st_nlink > 1]
     for name in shared:
         part = part_of(work / name)
@@ -104,32 +114,35 @@ def _copy_file(path: Path, target: Path) -> None:
     own_like(target, path.stat())
 
 
-def _make_like(folder: Path, like: Path, work: Path, names: Sequence[str] = ()) -> None:
-    """Make a folder, and those above it, as others are; it holds copies of some files from the moment it has its name."""
-    if folder.is_dir():
+def _make_like(directory: Path, reference: Path, work: Path, names: Sequence[str] = ()) -> None:
+    """Create a directory and its missing parents, with the metadata of ``reference`` and its parents.
+
+    The directory appears atomically, already containing copies of the files in ``names``.
+    """
+    if directory.is_dir():
         return
-    _make_like(folder.parent, like.parent, work)
-    part = part_of(work / folder.name)
+    _make_like(directory.parent, reference.parent, work)
+    part = part_of(work / directory.name)
     remove_made(part)
     part.mkdir(0o700)
     for name in names:
-        _copy_file(like / name, part / name)
-    copy_xattrs(like, part)
-    own_like(part, like.stat())
+        _copy_file(reference / name, part / name)
+    copy_xattrs(reference, part)
+    own_like(part, reference.stat())
     fsync_dir(part)
-    files.rename(part, folder)
-    fsync_dir(folder.parent)
+    files.rename(part, directory)
+    fsync_dir(directory.parent)
 
 
 @time_limit(3600.0)
 def difference(source: Path, copied: Path, *, log: bool) -> str:
-    """The name of the first own file that a copy lacks, or has more, or with another content; empty when there is none.
+    """Return the name of the first etcd file that is missing, extra or different in a copy, or an empty string.
 
-    The copy is read from the disk, not from memory.
+    The copy is read from disk rather than from the page cache.
     """
-    names, others = names_in(source, log=log), names_in(copied, log=log)
-    if names != others:
-        return min(set(names) ^ set(others))
+    names, copied_names = names_in(source, log=log), names_in(copied, log=log)
+    if names != copied_names:
+        return min(set(names) ^ set(copied_names))
     for name in names:
         with open(copied / name, "rb") as file:
             advise(file.fileno(), "DONTNEED")
@@ -140,10 +153,11 @@ def difference(source: Path, copied: Path, *, log: bool) -> str:
 
 @time_limit(600.0)
 def put_in(tree: Path, folder: Path, displaced: Path | None = None) -> None:
-    """Move all that lies in a folder of a run into a member's, durable; the emptied folder goes.
+    """Durably move the contents of ``tree`` into a member's directory, and remove the emptied tree.
 
-    A folder that is there already, or a link to one, is gone into. A file that is there already is moved to ``displaced``, beside
-    whatever an earlier try has moved there; where that is not named it is an error (FileExistsError).
+    Existing directories, and symlinks to directories, are merged into. A file that is in the way is moved to
+    ``displaced``, without overwriting files from earlier attempts. If ``displaced`` is None, such a file raises
+    FileExistsError.
     """
     if not tree.is_dir():
         return
@@ -153,29 +167,31 @@ def put_in(tree: Path, folder: Path, displaced: Path | None = None) -> None:
         fsync_dir(folder.parent)
         return
     for name in sorted(os.listdir(tree)):
-        path, place = tree / name, folder / name
-        if path.is_dir() and not path.is_symlink() and place.is_dir():
-            put_in(path, place, displaced / name if displaced else None)
+        path, target = tree / name, folder / name
+        if path.is_dir() and not path.is_symlink() and target.is_dir():
+            put_in(path, target, displaced / name if displaced else None)
             continue
-        if displaced and os.path.lexists(place):
+        if displaced and os.path.lexists(target):
             make_dir(displaced)
-            files.rename(place, _free(displaced / name))
+            files.rename(target, _free(displaced / name))
             fsync_dir(displaced)
-        files.rename(path, place)
+        files.rename(path, target)
     fsync_dir(folder)
     tree.rmdir()
     fsync_dir(tree.parent)
 
 
 def _free(path: Path) -> Path:
-    """A name that nothing has, made of this one."""
+    """Return ``path``, with a numeric suffix if that is needed to make it unique."""
     names = (path, *(path.with_name(f"{path.name}.{number}") for number in range(1, 100)))
     return next((name for name in names if not os.path.lexists(name)), path)
 
 
 def locked(paths: Sequence[Path]) -> str:
-    """The first of some files and folders that has the flag immutable or append-only: no rename takes it away. Empty where none
-    has, or the file system knows no flags."""
+    """Return the first path with the immutable or append-only flag, either of which prevents a rename.
+
+    Return an empty string if there is none, or if the file system does not support these flags.
+    """
     for path in paths:
         try:
             fd = os.open(path, os.O_RDONLY | os.O_NONBLOCK | os.O_CLOEXEC)
@@ -193,44 +209,44 @@ def locked(paths: Sequence[Path]) -> str:
 
 
 @time_limit(600.0)
-def trial(folder: Path, kept: Path, room: int) -> str:
-    """Try what a run will do: move a file from a member's folder to where its old ones will be kept, and write so many bytes
-    there. Returns why that fails; empty when it does not. Nothing is left behind.
+def trial(folder: Path, kept: Path, size: int) -> str:
+    """Test that a file can be moved from ``directory`` to ``aside_dir``, and that ``size`` bytes fit there.
 
-    The file has no name in the member's folder (``O_TMPFILE``): an etcd that runs does not see it, and a kill leaves none.
+    Return the reason for a failure, or an empty string on success. The test file is removed afterward. It has no name
+    in ``directory`` (``O_TMPFILE``), so a running etcd cannot see it and a crash cannot leave it there.
     """
     while not folder.is_dir():
         folder = folder.parent
     probe = kept / ".trial"
     try:
-        for made in (kept.parent, kept):
-            made.mkdir(0o700, exist_ok=True)
+        for path in (kept.parent, kept):
+            path.mkdir(0o700, exist_ok=True)
         with contextlib.suppress(FileNotFoundError):
             probe.unlink()
         _bring(folder, probe)
-        _reserve(probe, room)
+        _reserve(probe, size)
     except OSError as err:
-        return _why(err, folder, kept, room)
+        return _why(err, folder, kept, size)
     finally:
         with contextlib.suppress(OSError):
             probe.unlink()
         with contextlib.suppress(OSError):
-            kept.rmdir()  # unless something is kept there already; the folder above may be another run's, too
+            kept.rmdir()  # only if empty; the parent stays, because another run may share it
     return ""
 
 
-def _bring(folder: Path, probe: Path) -> None:
-    """Make a file in a folder that gets its name in another: what forbids a rename forbids this."""
+def _bring(directory: Path, probe: Path) -> None:
+    """Create an unnamed file in ``directory`` and link it at ``probe``. This fails whenever a rename would."""
     try:
         # Without the flag, opening a directory for writing fails with EISDIR.
-        fd = os.open(folder, getattr(os, "O_TMPFILE", 0) | os.O_WRONLY | os.O_CLOEXEC, 0o600)
+        fd = os.open(directory, getattr(os, "O_TMPFILE", 0) | os.O_WRONLY | os.O_CLOEXEC, 0o600)
     except OSError as err:
         if err.errno not in (errno.EOPNOTSUPP, errno.EISDIR, errno.EINVAL):
             raise
-        named = folder / ".requorum-trial"  # a file system that knows no nameless files, as NFS
-        remove_made(named)
-        named.touch(0o600)
-        files.rename(named, probe)
+        named_file = directory / ".requorum-trial"  # some file systems, such as NFS, do not support unnamed files
+        remove_made(named_file)
+        named_file.touch(0o600)
+        files.rename(named_file, probe)
         return
     try:
         os.link(f"/proc/self/fd/{fd}", probe, src_dir_fd=fd)
@@ -247,9 +263,11 @@ def _reserve(path: Path, size: int) -> None:
         os.close(fd)
 
 
-def _why(err: OSError, folder: Path, kept: Path, room: int) -> str:
+def _why(err: OSError, directory: Path, aside_dir: Path, size: int) -> str:
     if err.errno == errno.EXDEV:
-        return f"{kept} is on another file system than {folder}: nothing can be set aside by rename"
+        return (
+            f"{aside_dir} and {directory} are on different file systems, so files cannot be set aside by renaming them"
+        )
     if err.errno in (errno.ENOSPC, errno.EDQUOT):
-        return f"{err.strerror}: {room} bytes are needed in {kept}"
-    return f"{err.filename or folder}: {err.strerror}"
+        return f"{err.strerror}: {size} bytes are needed in {aside_dir}"
+    return f"{err.filename or directory}: {err.strerror}"

@@ -1,4 +1,4 @@
-"""Folders with all that is in them: given away, made durable; and where file systems are mounted."""
+"""List mount points, and set the ownership of directory trees or sync them to disk."""
 
 from __future__ import annotations
 
@@ -14,13 +14,13 @@ _LABEL = "security.selinux"
 _OCTAL = re.compile(rb"\\([0-7]{3})")
 
 
-def own_tree_like(path: Path, like: Path) -> None:
-    """Give a new folder and all in it the owner of another, and its SELinux label where it has one; modes stay."""
-    info = like.stat()
-    label = os.getxattr(like, _LABEL) if _LABEL in xattr_names(like.resolve()) else b""
+def own_tree_like(path: Path, reference: Path) -> None:
+    """Apply the owner and any SELinux label of ``reference`` to a directory tree. File modes are not changed."""
+    info = reference.stat()
+    label = os.getxattr(reference, _LABEL) if _LABEL in xattr_names(reference.resolve()) else b""
     for entry in [path, *path.rglob("*")]:
         if label and not entry.is_symlink():
-            with contextlib.suppress(OSError):  # a policy may forbid it: then the folder's own label stays
+            with contextlib.suppress(OSError):  # if the policy forbids this, the current label stays
                 os.setxattr(entry, _LABEL, label)
         status = entry.lstat()
         if (status.st_uid, status.st_gid) != (info.st_uid, info.st_gid):
@@ -29,19 +29,21 @@ def own_tree_like(path: Path, like: Path) -> None:
 
 @time_limit(600.0)
 def sync_tree(path: Path) -> None:
-    """Make a folder that a program wrote durable, file by file."""
-    for folder, _, names in os.walk(path, topdown=False):
+    """Sync every file and directory in a tree to disk."""
+    for directory, _, names in os.walk(path, topdown=False):
         for name in names:
-            fd = os.open(os.path.join(folder, name), os.O_RDONLY | os.O_CLOEXEC | os.O_NOFOLLOW)
+            fd = os.open(os.path.join(directory, name), os.O_RDONLY | os.O_CLOEXEC | os.O_NOFOLLOW)
             try:
                 os.fsync(fd)
             finally:
                 os.close(fd)
-        fsync_dir(Path(folder))
+        fsync_dir(Path(directory))
 
 
 def mounts() -> list[Path]:
-    """Return every mount point of this host; none on macOS, where no member is changed. Raises OSError."""
+    """Return this host's mount points. The list is empty on macOS, where requorum never changes a member. Raises
+    OSError.
+    """
     try:
         lines = Path("/proc/self/mounts").read_bytes().splitlines()
     except FileNotFoundError:
@@ -50,7 +52,7 @@ def mounts() -> list[Path]:
 
 
 def wanted_mounts() -> list[str]:
-    """Every mount point that /etc/fstab has mounted at boot."""
+    """Return the mount points that /etc/fstab mounts at boot."""
     try:
         return mount_points(Path("/etc/fstab").read_text(errors="surrogateescape"))
     except FileNotFoundError:
@@ -58,7 +60,7 @@ def wanted_mounts() -> list[str]:
 
 
 def mount_points(fstab: str) -> list[str]:
-    """The mount points in the text of an fstab, without those that wait for somebody to mount them."""
+    """Return the mount points in the text of an fstab file, except those marked ``noauto``."""
     lines = [line.split() for line in fstab.splitlines() if not line.lstrip().startswith("#")]
     return [
         os.fsdecode(_OCTAL.sub(_byte, os.fsencode(fields[1])))

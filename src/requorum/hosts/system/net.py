@@ -1,4 +1,4 @@
-"""Whether something listens at an address, as seen from a host."""
+"""Probe ports, name resolution and HTTP endpoints from a host, and read the host's clocks."""
 
 from __future__ import annotations
 
@@ -18,11 +18,11 @@ from requorum.hosts.parallel import Task
 
 ANSWER_SECONDS = 3.0
 RESOLVE_SECONDS = 8.0
-"""A name server that is dead costs 5 s before the next one is asked (resolv.conf(5))."""
+"""The timeout for name lookups. It allows for one dead name server, which causes a 5 s delay (resolv.conf(5))."""
 
 
 def answers(url: str, seconds: float = ANSWER_SECONDS) -> bool:
-    """Whether something accepts connections at a client or peer URL."""
+    """Return whether a client or peer URL accepts TCP connections."""
     try:
         parts = urlsplit(url)
         with socket.create_connection((parts.hostname or "localhost", parts.port or 2379), timeout=seconds):
@@ -32,44 +32,47 @@ def answers(url: str, seconds: float = ANSWER_SECONDS) -> bool:
 
 
 def unresolved(names: Sequence[str]) -> tuple[str, ...]:
-    """Those of some names for which this host finds no address in time. All are looked up at once."""
-    unknown: set[str] = set()
+    """Look up names in parallel, and return those that this host cannot resolve within the timeout."""
+    resolved: set[str] = set()
 
     def look_up(name: str) -> None:
         with contextlib.suppress(OSError, UnicodeError):
             socket.getaddrinfo(name, None)
-            unknown.add(name)
+            resolved.add(name)
 
     lookups = [Task(functools.partial(look_up, name), daemon=True) for name in names]
     deadline = time.monotonic() + RESOLVE_SECONDS
     for lookup in lookups:
         lookup.wait(deadline - time.monotonic())
-    return tuple(name for name in names if name not in unknown)
+    return tuple(name for name in names if name not in resolved)
 
 
 def local(names: Sequence[str]) -> tuple[str, ...]:
-    """Those of some names and addresses that lead to this very host: what is sent to an address of its own comes from it."""
+    """Return the names and addresses that refer to this host.
 
-    def leads_here(address: tuple[Any, ...], family: int) -> bool:
+    An address is local if it is a loopback address, or if the kernel picks it as the source for packets sent to it.
+    """
+
+    def is_local(address: tuple[Any, ...], family: int) -> bool:
         if str(address[0]).startswith("127."):
             return True
         with contextlib.suppress(OSError), socket.socket(family, socket.SOCK_DGRAM) as probe:
-            probe.connect((address[0], 9, *address[2:]))  # nothing is sent
+            probe.connect((address[0], 9, *address[2:]))  # connecting a UDP socket sends no packet
             return str(probe.getsockname()[0]) == str(address[0])
         return False
 
-    lost = set(unresolved([name for name in names if not _is_address(name)]))
-    found = []
+    unresolvable = set(unresolved([name for name in names if not _is_address(name)]))
+    local_names = []
     for name in names:
         with contextlib.suppress(OSError, UnicodeError):
-            told = [] if name in lost else socket.getaddrinfo(name, None, type=socket.SOCK_DGRAM)
-            if any(leads_here(address[4], address[0]) for address in told):
-                found.append(name)
-    return tuple(found)
+            addresses = [] if name in unresolvable else socket.getaddrinfo(name, None, type=socket.SOCK_DGRAM)
+            if any(is_local(address[4], address[0]) for address in addresses):
+                local_names.append(name)
+    return tuple(local_names)
 
 
 def names_of(urls: Sequence[str]) -> tuple[str, ...]:
-    """The host names in URLs, each once; addresses are none."""
+    """Return the distinct host names in ``urls``, excluding IP addresses."""
     names: dict[str, None] = {}
     for url in urls:
         try:
@@ -90,20 +93,21 @@ def _is_address(name: str) -> bool:
 
 
 MOST_BYTES = 16 << 20
-"""Of one answer: a member's metrics are some hundred kB."""
+"""The maximum number of bytes read from an HTTP response. A member's metrics take a few hundred kB."""
 ALARMS = ("NOSPACE", "CORRUPT")
-"""What etcd raises when it refuses writes."""
+"""The alarms that make etcd reject writes."""
 
 
 def healthy(url: str, ca: str, cert: str, key: str) -> bool:
-    """Return what a member reports at ``/health``; False if nothing listens. Raises OSError if the probe itself fails.
+    """Return whether a member's ``/health`` endpoint reports it as healthy, or False if the connection is refused.
 
-    Alarms are left out: while one stands the plain answer is 503 for ever, however well the member serves (measured, 3.4 to
-    3.7). It costs a hundredth of starting etcdctl: good enough to know when that is worth while.
+    Raises OSError if the probe fails in any other way. Alarms are excluded, because an active alarm causes status 503
+    even if the member is serving (observed on 3.4 to 3.7). The probe costs about 1% of an etcdctl call, so it is useful
+    for deciding when to run etcdctl.
     """
     try:
-        asked = "/health?" + "&".join(f"exclude={alarm}" for alarm in ALARMS)
-        return str(json.loads(_get(url, asked, ca, cert, key))["health"]).lower() == "true"
+        path = "/health?" + "&".join(f"exclude={alarm}" for alarm in ALARMS)
+        return str(json.loads(_get(url, path, ca, cert, key))["health"]).lower() == "true"
     except ConnectionRefusedError:
         return False
     except (OSError, ValueError, KeyError, TypeError, http.client.HTTPException) as err:
@@ -119,12 +123,12 @@ def metrics(url: str, ca: str, cert: str, key: str) -> str:
 
 
 def probe_error(url: str, reason: str) -> OSError:
-    """Return the error of a failed probe. Its ``strerror`` has the reason, without the raw bytes that a gRPC port answers."""
+    """Return the error for a failed probe. Unprintable characters, such as those from a gRPC port, are removed."""
     return OSError(errno.EPROTO, f"GET {url} failed: {''.join(filter(str.isprintable, reason[:300]))}")
 
 
 class _Local(http.client.HTTPConnection):
-    """A connection to a socket in a folder."""
+    """An HTTP connection over a Unix socket."""
 
     def __init__(self, path: str) -> None:
         super().__init__("localhost", timeout=ANSWER_SECONDS)
@@ -137,7 +141,7 @@ class _Local(http.client.HTTPConnection):
 
 
 def _get(url: str, path: str, ca: str, cert: str, key: str) -> str:
-    """The answer of a member to one question; raises OSError, ValueError and HTTPException."""
+    """Send a GET request to a member and return the response body. Raises OSError, ValueError or HTTPException."""
     parts = urlsplit(url)
     connection: http.client.HTTPConnection
     if parts.scheme == "unix":
@@ -156,39 +160,42 @@ def _get(url: str, path: str, ca: str, cert: str, key: str) -> str:
     with contextlib.closing(connection):
         connection.request("GET", path, headers={"Host": parts.netloc or "localhost"})
         response = connection.getresponse()
-        if response.status not in (200, 503):  # an unhealthy member answers 503
+        if response.status not in (200, 503):  # an unhealthy member responds with 503
             raise http.client.HTTPException(f"status {response.status}")
         return response.read(MOST_BYTES).decode(errors="replace")
 
 
 def ready(url: str) -> str:
-    """Why an API server is not ready at its ``/readyz``; empty when it is, or when it serves but does not tell strangers."""
+    """Return why an API server's ``/readyz`` check fails.
+
+    The result is empty if the server is ready, or if it is serving but rejects anonymous requests.
+    """
     parts = urlsplit(url)
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)  # the default context would load the system's CAs at every poll
     context.check_hostname = False
-    context.verify_mode = ssl.CERT_NONE  # nothing is sent or believed: it is only asked whether it serves
+    context.verify_mode = ssl.CERT_NONE  # this probe sends no secrets and only checks availability
     try:
         connection = http.client.HTTPSConnection(
             parts.hostname or "", parts.port or 6443, timeout=ANSWER_SECONDS, context=context
         )
         with contextlib.closing(connection):
             connection.request("GET", parts.path)
-            answer = connection.getresponse()
-            text = answer.read(MOST_BYTES).decode(errors="replace")
+            response = connection.getresponse()
+            text = response.read(MOST_BYTES).decode(errors="replace")
     except (OSError, ValueError, http.client.HTTPException) as err:
         return str(err)
-    if answer.status in (200, 401, 403):
+    if response.status in (200, 401, 403):
         return ""
     failed = [line for line in text.splitlines() if "failed" in line]
-    return f"status {answer.status}: {'; '.join(failed)[:300]}"
+    return f"status {response.status}: {'; '.join(failed)[:300]}"
 
 
 def clock() -> float:
-    """The host's clock, in seconds since 1970."""
+    """Return the host's current Unix time."""
     return time.time()
 
 
 def clocks() -> tuple[float, float, float]:
-    """In seconds: the wall clock, how long this host has been awake since its boot, and how long suspended."""
+    """Return the Unix time, the time spent awake since boot and the time spent suspended, all in seconds."""
     awake = time.monotonic()
     return time.time(), awake, time.clock_gettime(getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC)) - awake

@@ -1,4 +1,4 @@
-"""The files that a process has open, and those of an etcd that the next start would not find: deleted, or moved away."""
+"""List a process's open files, and detect those that were deleted or moved while etcd was running."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ _OF_ETCD = re.compile(r"db|[0-9a-f]{16}-[0-9a-f]{16}\.wal")
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class OpenFile:
-    """A regular file that a process has open; ``deleted``: no name leads to it any more, ``path`` is the last it had."""
+    """A regular file that a process has open. If the file is ``deleted``, ``path`` is its last name."""
 
     fd: int
     path: str
@@ -23,7 +23,9 @@ class OpenFile:
 
 
 def of(pid: int) -> list[OpenFile]:
-    """The regular files that a process has open, by their paths as it sees them; none of one that may not be looked at."""
+    """Return a process's open regular files, with paths as the process sees them. The list is empty if access is
+    denied.
+    """
     files = []
     try:
         names = os.listdir(f"/proc/{pid}/fd")
@@ -35,17 +37,17 @@ def of(pid: int) -> list[OpenFile]:
         except OSError:
             continue
         if stat.S_ISREG(info.st_mode) and path.startswith("/"):
-            gone = info.st_nlink == 0
-            path = path[: -len(_DELETED)] if gone and path.endswith(_DELETED) else path
-            files.append(OpenFile(fd=int(name), path=path, deleted=gone, inode=(info.st_dev, info.st_ino)))
+            deleted = info.st_nlink == 0
+            path = path[: -len(_DELETED)] if deleted and path.endswith(_DELETED) else path
+            files.append(OpenFile(fd=int(name), path=path, deleted=deleted, inode=(info.st_dev, info.st_ino)))
     return files
 
 
 def out_of_place(pid: int, inodes: set[tuple[int, int]]) -> Sequence[OpenFile]:
-    """The db and the WAL files that an etcd has open although they are not among ``inodes``, those of its data dir.
+    """Return the db and WAL files that an etcd process has open but that are no longer in its data dir.
 
-    An old db that was replaced by one that a leader sent stays open for a while: a db counts only where the process has none
-    in its place.
+    ``inodes`` identifies the files in the data dir. After etcd receives a snapshot from the leader, it keeps the old db
+    open for a while. A db is therefore reported only if the process has no db open in its data dir.
     """
     files = [file for file in of(pid) if _OF_ETCD.fullmatch(os.path.basename(file.path))]
     in_place = {os.path.basename(file.path) == "db" for file in files if file.inode in inodes}

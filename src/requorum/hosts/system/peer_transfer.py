@@ -1,8 +1,9 @@
-"""A file from one member's host straight to another's, over the TLS that the members trust each other with.
+"""Transfer a file directly between member hosts, using etcd's peer TLS certificates.
 
-The sender listens on the member's peer address (etcd is fenced, so the port is free, and every firewall between members
-lets it through); both sides show their peer certificates, and the receiver a token that came over ssh. Keys stay where
-they are. What does not get through this way goes through the operator's machine instead. Runs on the hosts.
+The sender listens on its member's peer address. That port is free because etcd is fenced, and firewalls between members
+already allow it. Both sides present their peer certificates, and the receiver also presents a token that it received
+over ssh. Private keys never leave their hosts. If the transfer fails, the caller relays the file through the operator's
+machine.
 """
 
 from __future__ import annotations
@@ -35,26 +36,27 @@ _OFFSET = struct.Struct(">Q")
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class PeerTls:
-    """The files that a member talks to its peers with."""
+    """The paths of a member's peer CA, certificate and key."""
 
     ca: str
     cert: str
     key: str
 
     def context(self, *, server: bool) -> ssl.SSLContext:
-        """A context in which both sides must show a certificate of the members' authority."""
-        made = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER if server else ssl.PROTOCOL_TLS_CLIENT)
-        made.minimum_version = ssl.TLSVersion.TLSv1_2
-        made.load_cert_chain(self.cert, self.key)
-        made.load_verify_locations(self.ca)
-        made.verify_mode = ssl.CERT_REQUIRED
-        return made
+        """Return a TLS context that requires the other side to present a certificate signed by the peer CA."""
+        context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER if server else ssl.PROTOCOL_TLS_CLIENT)
+        context.minimum_version = ssl.TLSVersion.TLSv1_2
+        context.load_cert_chain(self.cert, self.key)
+        context.load_verify_locations(self.ca)
+        context.verify_mode = ssl.CERT_REQUIRED
+        return context
 
 
-def offer(path: str, address: str, port: int, tls: PeerTls, token: bytes, takers: int) -> int:
-    """Serve a file to so many takers, for a minute at most; returns the port that is listened on.
+def offer(path: str, address: str, port: int, tls: PeerTls, token: bytes, receivers: int) -> int:
+    """Serve a file in the background to up to ``receivers`` clients, and return the listening port.
 
-    Raises RequorumError when nothing can be listened on, or the certificates cannot be used.
+    The server stops after a minute without a new connection. Raises RequorumError if it cannot listen or load the
+    certificates.
     """
     try:
         context = tls.context(server=True)
@@ -64,64 +66,67 @@ def offer(path: str, address: str, port: int, tls: PeerTls, token: bytes, takers
         except OSError:
             listener = socket.create_server((address, 0), family=family)
     except (OSError, ssl.SSLError) as err:
-        raise RequorumError(f"nothing can be offered at {address}: {err}") from err
+        raise RequorumError(f"cannot serve the file at {address}: {err}") from err
     listener.settimeout(WAIT_SECONDS)
-    number = int(listener.getsockname()[1])
-    _OPEN[number] = listener
-    threading.Thread(target=_serve, args=(listener, context, path, token, takers)).start()
-    return number
+    bound_port = int(listener.getsockname()[1])
+    _OPEN[bound_port] = listener
+    threading.Thread(target=_serve, args=(listener, context, path, token, receivers)).start()
+    return bound_port
 
 
 def withdraw(port: int) -> None:
-    """Listen no more: the port is the member's own, and its etcd needs it next."""
+    """Stop listening on ``port``, so that etcd can use it again."""
     listener = _OPEN.pop(port, None)
     if listener is not None:
         with contextlib.suppress(OSError):
-            listener.shutdown(socket.SHUT_RDWR)  # wakes whoever waits in accept
+            listener.shutdown(socket.SHUT_RDWR)  # wakes the thread that is blocked in accept()
         listener.close()
 
 
 def withdraw_all() -> None:
-    """Listen nowhere any more: whoever asked for it is gone."""
+    """Close all listening ports. The agent calls this when its connection ends."""
     for port in list(_OPEN):
         withdraw(port)
 
 
-def _serve(listener: socket.socket, context: ssl.SSLContext, path: str, token: bytes, takers: int) -> None:
+def _serve(listener: socket.socket, context: ssl.SSLContext, path: str, token: bytes, receivers: int) -> None:
     with contextlib.ExitStack() as senders, listener, contextlib.suppress(OSError):
-        for _ in range(takers):
-            plain, _ = listener.accept()
-            senders.enter_context(in_background(functools.partial(_send, plain, context, path, token)))
+        for _ in range(receivers):
+            tcp_socket, _ = listener.accept()
+            senders.enter_context(in_background(functools.partial(_send, tcp_socket, context, path, token)))
 
 
-def _send(plain: socket.socket, context: ssl.SSLContext, path: str, token: bytes) -> None:
-    plain.settimeout(STALL_SECONDS)
-    with plain, contextlib.suppress(OSError, ssl.SSLError, ValueError):
-        _talk(context.wrap_socket(plain, server_side=True), path, token)
+def _send(tcp_socket: socket.socket, context: ssl.SSLContext, path: str, token: bytes) -> None:
+    tcp_socket.settimeout(STALL_SECONDS)
+    with tcp_socket, contextlib.suppress(OSError, ssl.SSLError, ValueError):
+        _talk(context.wrap_socket(tcp_socket, server_side=True), path, token)
 
 
 def _talk(peer: ssl.SSLSocket, path: str, token: bytes) -> None:
     with peer, open(path, "rb", buffering=0) as file:
-        asked = _exactly(peer, TOKEN_BYTES + _OFFSET.size)
-        if not hmac.compare_digest(asked[:TOKEN_BYTES], token):
+        request = _exactly(peer, TOKEN_BYTES + _OFFSET.size)
+        if not hmac.compare_digest(request[:TOKEN_BYTES], token):
             return
-        file.seek(_OFFSET.unpack(asked[TOKEN_BYTES:])[0])
+        file.seek(_OFFSET.unpack(request[TOKEN_BYTES:])[0])
         while block := file.read(_BLOCK):
             peer.sendall(block)
 
 
 def _exactly(peer: ssl.SSLSocket, size: int) -> bytes:
-    out = b""
-    while len(out) < size:
-        more = peer.recv(size - len(out))
-        if not more:
-            raise ValueError("too short")
-        out += more
-    return out
+    data = b""
+    while len(data) < size:
+        chunk = peer.recv(size - len(data))
+        if not chunk:
+            raise ValueError("the request is incomplete")
+        data += chunk
+    return data
 
 
 def _fill(peer: ssl.SSLSocket, view: memoryview) -> int:
-    """Receive until a buffer is full, or there is no more: TLS gives 16 kB at a time, and each write to the disk costs."""
+    """Receive until the buffer is full or the stream ends, and return the byte count.
+
+    TLS delivers only 16 kB at a time, and writing such small pieces to disk would be slow.
+    """
     filled = 0
     while filled < len(view) and (count := peer.recv_into(view[filled:])):
         filled += count
@@ -129,40 +134,42 @@ def _fill(peer: ssl.SSLSocket, view: memoryview) -> int:
 
 
 def _write_back(fd: int, offset: int, count: int) -> None:
-    """Have the disk work while more arrives, so that the fsync at the end finds little left. Linux begins to write such pages,
-    and keeps them: only clean ones are dropped (posix_fadvise(2))."""
+    """Start writing a range to disk in the background, so that the final fsync is fast.
+
+    On Linux, DONTNEED starts the writeback of dirty pages and drops only clean ones (posix_fadvise(2)).
+    """
     advise(fd, "DONTNEED", offset, count)
 
 
 @time_limit(3600.0)
 def take(address: str, port: int, tls: PeerTls, token: bytes, part: Path, size: int) -> str:
-    """Fetch a file that is offered, from where an earlier try broke off; returns the sha256 of the whole.
+    """Download a file from a peer, resuming any partial download, and return the SHA-256 of the whole file.
 
-    Raises RequorumError when it does not come through whole.
+    Raises RequorumError if the transfer is incomplete.
     """
     buffer = bytearray(_BLOCK)
     view = memoryview(buffer)
     digest = hashlib.sha256()
     fd = os.open(part, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
     with open(fd, "r+b", buffering=0) as file:
-        done = 0
+        received = 0
         while block := file.read(_BLOCK):
             digest.update(block)
-            done += len(block)
+            received += len(block)
         try:
-            with socket.create_connection((address, port), timeout=CONNECT_SECONDS) as plain:
-                plain.settimeout(STALL_SECONDS)
-                with tls.context(server=False).wrap_socket(plain, server_hostname=address) as peer:
-                    peer.sendall(token + _OFFSET.pack(done))
-                    while done < size and (count := _fill(peer, view)):
+            with socket.create_connection((address, port), timeout=CONNECT_SECONDS) as tcp_socket:
+                tcp_socket.settimeout(STALL_SECONDS)
+                with tls.context(server=False).wrap_socket(tcp_socket, server_hostname=address) as peer:
+                    peer.sendall(token + _OFFSET.pack(received))
+                    while received < size and (count := _fill(peer, view)):
                         digest.update(view[:count])
-                        left = view[:count]
-                        while left:
-                            left = left[file.write(left) :]
-                        _write_back(fd, done, count)
-                        done += count
+                        unwritten = view[:count]
+                        while unwritten:
+                            unwritten = unwritten[file.write(unwritten) :]
+                        _write_back(fd, received, count)
+                        received += count
         except (OSError, ssl.SSLError) as err:
-            raise RequorumError(f"{address}:{port} does not send: {err}") from err
-    if done != size:
-        raise RequorumError(f"{address}:{port} sent {done} of {size} bytes")
+            raise RequorumError(f"cannot receive the file from {address}:{port}: {err}") from err
+    if received != size:
+        raise RequorumError(f"received {received} of {size} bytes from {address}:{port}")
     return digest.hexdigest()

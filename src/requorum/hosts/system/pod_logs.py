@@ -1,4 +1,4 @@
-"""What a static pod said last, and what kubelet says of it, as files and the journal on a host tell."""
+"""Find out why a static pod is failing, from its container logs and kubelet's journal."""
 
 from __future__ import annotations
 
@@ -16,12 +16,16 @@ _LINES = 400
 _STAMP = re.compile(r"(\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d)(?:\.\d+)?(Z|[+-]\d\d:\d\d) ")
 _TAKEN = re.compile(r'is reserved for \\*"(\w+)')
 KILLS = 2
-"""A pod may be ended once while it waits for the others; so often its probe is wrong, or it never becomes healthy."""
+"""The number of restarts that indicates a problem.
+
+A pod may be killed once while it waits for its peers. More restarts mean that its probe is wrong or that it never
+becomes healthy.
+"""
 _BYTES = 65536
 
 
 def age_of(path: str) -> float:
-    """How long ago a file was written, in seconds; a great age where it is not there."""
+    """Return the seconds since a file was last modified, or infinity if it is missing."""
     return max(time.time() - _written(Path(path)), 0.0)
 
 
@@ -33,37 +37,42 @@ def _written(path: Path) -> float:
 
 
 def newest(namespace: str, pod: str, container: str, root: str = "") -> Path | None:
-    """The newest log of a container, whichever of its pods (a changed manifest is another one) wrote it.
+    """Return a container's newest log file across all instances of its pod. Each manifest change creates a new
+    instance.
 
-    ``root`` is kubelet's podLogsDir, if it sets one.
+    ``root`` is kubelet's podLogsDir, if set.
     """
     logs = Path(root or LOGS).glob(f"{namespace}_{pod}_*/{container}/*.log")
     return max(logs, key=lambda path: (_written(path), len(path.name), path.name), default=None)
 
 
 def last_words(namespace: str, pod: str, container: str, seconds: float, root: str = "") -> str:
-    """Why a container died within the last seconds, in its own words; empty when its log tells of no such end."""
+    """Return the last fatal error that a container logged within the past ``seconds``, or an empty string."""
     path = newest(namespace, pod, container, root)
     if path is None or age_of(str(path)) > seconds:
         return ""
     try:
-        words = end_of(path, time.time() - seconds)
+        text = end_of(path, time.time() - seconds)
     except OSError:
         return ""
-    lines = _failures(words)
+    lines = _failures(text)
     return f"{lines[-1][:400]} ({path})" if lines else ""
 
 
 def end_of(path: Path, since: float = 0.0) -> str:
-    """The end of a log, as far as it was written ``since`` then (seconds since 1970), without the time and the stream that
-    the runtime writes before each line."""
+    """Return the last lines of a container log, without the runtime's timestamp and stream prefix.
+
+    Lines written before the Unix time ``since`` are omitted.
+    """
     lines = files.read_end(path, _BYTES).decode(errors="replace").splitlines()
     return "\n".join(line.split(" ", 3)[-1] for line in lines if _time_of(line) >= since)
 
 
 def _time_of(line: str) -> float:
-    """When the runtime took a line, in whole seconds rounded up; infinity where it does not say (the file's own time has
-    to do)."""
+    """Return a log line's timestamp, rounded up to a whole second.
+
+    Return infinity if the line has none, so that only the file's modification time decides whether it is recent.
+    """
     match = _STAMP.match(line)
     if match is None:
         return float("inf")
@@ -73,45 +82,48 @@ def _time_of(line: str) -> float:
     except ValueError:
         return float("inf")
     if zone != "Z":
-        ahead = int(zone[1:3]) * 3600 + int(zone[4:6]) * 60
-        seconds -= -ahead if zone[0] == "-" else ahead
+        utc_offset = int(zone[1:3]) * 3600 + int(zone[4:6]) * 60
+        seconds -= -utc_offset if zone[0] == "-" else utc_offset
     return seconds + 1.0
 
 
 def complaint(unit: str, pod: str, seconds: float) -> str:
-    """The last error in kubelet's journal of the last seconds that names a pod; empty when there is none but that its
-    container fails again and again: why it does is in its own log."""
+    """Return the last error about a pod that kubelet logged within the past ``seconds``, or an empty string.
+
+    CrashLoopBackOff errors are ignored, because their cause is in the container's own log.
+    """
     lines = [line for line in systemd.log(unit, _LINES, seconds).splitlines() if pod in line and "rror" in line]
     lines = [line for line in lines if "CrashLoopBackOff" not in line]
     if not lines:
         return ""
-    taken = _TAKEN.search(lines[-1])
-    if taken:
+    name_conflict = _TAKEN.search(lines[-1])
+    if name_conflict:
         return (
-            f"kubelet cannot run {pod}: a sandbox that is left over has the name it wants (crictl rmp --force "
-            f"{quote(taken.group(1))} removes it)"
+            f"kubelet cannot run {pod}: a leftover sandbox is using its name (run "
+            f"`crictl rmp --force {quote(name_conflict.group(1))}` to remove the sandbox)"
         )
     return f"kubelet cannot run {pod}: {lines[-1].rpartition(' desc = ')[2][:500]}"
 
 
 def killed(namespace: str, pod: str, container: str, seconds: float, root: str = "") -> str:
-    """Whether a container was ended from outside again and again in the last seconds: started anew, although its log tells
-    of no failure. kubelet says nothing of a probe in its journal unless it is asked to say more (``-v 2``); each restart has
-    a log of its own, by number.
+    """Return a message if a container keeps restarting without logging a fatal error, or an empty string otherwise.
+
+    The last restart must be within the past ``seconds``. Restarts are counted from the numbered log files, because
+    kubelet logs probe failures only at ``-v 2`` or higher.
     """
     path = newest(namespace, pod, container, root)
     if path is None or not path.stem.isdigit() or int(path.stem) < KILLS:
         return ""
-    before = path.with_name(f"{int(path.stem) - 1}.log")
-    if age_of(str(before)) > seconds:
-        return ""  # whatever was ended, it was before
-    for log in (path, before):
+    previous = path.with_name(f"{int(path.stem) - 1}.log")
+    if age_of(str(previous)) > seconds:
+        return ""  # the last restart is too old to be relevant
+    for log in (path, previous):
         with contextlib.suppress(OSError):
             if _failures(end_of(log)):
                 return ""
     return (
-        f"kubelet has started {pod} anew {int(path.stem)} times, although etcd's log tells of no failure: its liveness or "
-        f"startup probe fails (what it asks is in the manifest), or it has too little memory"
+        f"kubelet has restarted {pod} {int(path.stem)} times, but etcd logged no fatal error: either the "
+        "liveness or startup probe in the manifest is failing, or the pod has too little memory"
     )
 
 

@@ -1,4 +1,7 @@
-"""Which process uses a member's files, found without touching them: by /proc or lsof; no lock is tried."""
+"""Find, stop and start the processes that use a member's files.
+
+Detection uses /proc or lsof, and never opens or locks the files.
+"""
 
 from __future__ import annotations
 
@@ -19,15 +22,16 @@ from requorum.hosts.timeouts import composite, part, time_limit
 _LISTEN = "0A"
 STOP_SECONDS = 20.0
 _GONE_OR_HIDDEN = (FileNotFoundError, ProcessLookupError, PermissionError)
-"""The process has ended, or is another user's. Any other error in /proc is a failed probe."""
+"""The /proc errors that mean a process has exited or belongs to another user. Any other error is a real failure."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Holder:
-    """A process that has files of a folder open, or a lock on one of them.
+    """A process that has a member's files open or locked.
 
-    ``pid`` is 0 when the kernel does not tell it (a process of another container). ``ports`` are the TCP ports that it
-    listens on.
+    - ``pid``: 0 if the kernel hides it because the process is in another container.
+    - ``locks``: whether the process holds a lock on one of the files.
+    - ``ports``: the TCP ports on which the process listens.
     """
 
     pid: int
@@ -38,8 +42,11 @@ class Holder:
 
 @part
 def holders_of(folders: list[Path]) -> tuple[Holder, ...]:
-    """Every process but this one that has a file below ``folders`` open for writing, or locked; and every etcd that was
-    started on one of them, or whose open files were there: they may have been deleted, or moved, while it ran."""
+    """Return the other processes that have a file in ``directories`` locked or open for writing.
+
+    The result also includes any etcd that was started on one of the directories, even if its files have since been
+    deleted or moved.
+    """
     if not capabilities.has_proc():
         writers = lsof.writers([path for path in _files_of(folders) if os.path.exists(path)])
         return tuple(Holder(pid=pid, command=name, locks=False, ports=()) for pid, name in sorted(writers.items()))
@@ -56,23 +63,23 @@ def holders_of(folders: list[Path]) -> tuple[Holder, ...]:
     )
 
 
-def _was_started_on(pid: int, folders: list[Path]) -> bool:
-    """Whether an etcd runs on folders in which no file of it may be left."""
+def _was_started_on(pid: int, directories: list[Path]) -> bool:
+    """Return whether a process is an etcd that uses one of ``directories``, even if its files there are gone."""
     if not etcd_cmdline.is_etcd(pid):
         return False
-    if etcd_cmdline.runs_on(pid, folders):
+    if etcd_cmdline.runs_on(pid, directories):
         return True
-    below = tuple(f"{os.path.realpath(path)}/" for path in folders)
-    gone = (file.path for file in open_files.of(pid) if file.deleted)
-    return etcd_cmdline.same_paths(pid) and any(path.startswith(below) for path in gone)
+    prefixes = tuple(f"{os.path.realpath(path)}/" for path in directories)
+    deleted_paths = (file.path for file in open_files.of(pid) if file.deleted)
+    return etcd_cmdline.same_paths(pid) and any(path.startswith(prefixes) for path in deleted_paths)
 
 
 @part
 def serving(port: int) -> tuple[Holder, ...]:
-    """Every etcd in the host's own network that listens on a TCP port."""
-    own, holders = _network("/proc/self"), []
+    """Return the etcd processes that listen on a TCP port in the host's network namespace."""
+    host_network, holders = _network("/proc/self"), []
     for entry in Path("/proc").iterdir():
-        if entry.name.isdigit() and etcd_cmdline.is_etcd(int(entry.name)) and _network(str(entry)) == own:
+        if entry.name.isdigit() and etcd_cmdline.is_etcd(int(entry.name)) and _network(str(entry)) == host_network:
             ports = _ports(int(entry.name))
             if port in ports:
                 pid = int(entry.name)
@@ -82,7 +89,11 @@ def serving(port: int) -> tuple[Holder, ...]:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Thread:
-    """A thread, its state as /proc has it (``T``: stopped, ``D``: it waits for a disk), and how often it has waited so far."""
+    """A thread of a process.
+
+    - ``state``: the state letter from /proc, such as ``T`` for stopped or ``D`` for waiting on disk I/O.
+    - ``waits``: the number of voluntary context switches so far.
+    """
 
     pid: int
     id: int
@@ -92,37 +103,40 @@ class Thread:
 
 @composite
 def threads_on(folders: Sequence[Path]) -> tuple[Thread, ...]:
-    """The threads of every process on some folders."""
+    """Return the threads of every process that :func:`find_holders` reports for ``directories``."""
     return tuple(thread for holder in holders_of(list(folders)) for thread in threads_of(holder.pid))
 
 
 @part
 def threads_of(pid: int) -> tuple[Thread, ...]:
-    """The threads of a process; none of one that has ended."""
+    """Return the threads of a process, or an empty tuple if it has exited."""
     threads, paths = [], []
     with contextlib.suppress(OSError):
         paths = list(Path(f"/proc/{pid}/task").glob("*/status"))
     for path in paths:
         with contextlib.suppress(*_GONE_OR_HIDDEN):
-            says = dict(line.split(":", 1) for line in path.read_text().splitlines() if ":" in line)
-            waits = int(says.get("voluntary_ctxt_switches", 0))
-            threads.append(Thread(pid=pid, id=int(path.parent.name), state=says["State"].split()[0], waits=waits))
+            status = dict(line.split(":", 1) for line in path.read_text().splitlines() if ":" in line)
+            waits = int(status.get("voluntary_ctxt_switches", 0))
+            threads.append(Thread(pid=pid, id=int(path.parent.name), state=status["State"].split()[0], waits=waits))
     return tuple(threads)
 
 
 _PARTS = ("member/snap", "member/wal", "snap", "wal")
 
 
-def _files_of(folders: list[Path]) -> Iterator[str]:
-    """Yield the files in etcd's subdirectories of each data dir (following links), and all files below any other directory."""
-    inner = {path: [path / part for part in _PARTS if (path / part).is_dir()] for path in folders}
-    for top in (place for path in folders for place in inner[path] or [path]):
-        for folder, _, names in os.walk(top):
-            yield from (os.path.join(folder, name) for name in names)
+def _files_of(directories: list[Path]) -> Iterator[str]:
+    """Yield the files in each directory's snap and WAL subdirectories, which may be symlinks.
+
+    If a directory has no such subdirectories, yield all files below it.
+    """
+    subdirectories = {path: [path / part for part in _PARTS if (path / part).is_dir()] for path in directories}
+    for root in (subdirectory for path in directories for subdirectory in subdirectories[path] or [path]):
+        for directory, _, names in os.walk(root):
+            yield from (os.path.join(directory, name) for name in names)
 
 
 def inodes_of(folders: list[Path]) -> set[tuple[int, int]]:
-    """Return the device and inode of each of etcd's files in ``folders``."""
+    """Return the device and inode number of each etcd file in ``directories``."""
     inodes = set()
     for path in _files_of(folders):
         with contextlib.suppress(OSError):
@@ -132,7 +146,7 @@ def inodes_of(folders: list[Path]) -> set[tuple[int, int]]:
 
 
 def _locking(inodes: set[tuple[int, int]]) -> set[int]:
-    """The pids that /proc/locks names for these files; 0 for one that it does not know."""
+    """Return the pids that hold locks on the given files, according to /proc/locks. An unknown pid is reported as 0."""
     pids: set[int] = set()
     numbers = {inode for _, inode in inodes}
     try:
@@ -154,8 +168,10 @@ def _locking(inodes: set[tuple[int, int]]) -> set[int]:
 
 
 def _writes(pid: str, inodes: set[tuple[int, int]]) -> bool:
-    """Whether a process has one of these files open for writing. A host may have tens of thousands of open files: plain
-    paths."""
+    """Return whether a process has one of the given files open for writing.
+
+    This avoids pathlib for speed, because a host may have tens of thousands of open files.
+    """
     try:
         names = os.listdir(f"/proc/{pid}/fd")
     except _GONE_OR_HIDDEN:
@@ -175,27 +191,30 @@ def _writes(pid: str, inodes: set[tuple[int, int]]) -> bool:
 
 
 def command_of(pid: int) -> str:
-    """A process's command line; of one that is ending its short name (the line goes before the files), and then nothing."""
+    """Return a process's command line, or an empty string if it has exited.
+
+    An exiting process loses its command line before it closes its files. Its short name is returned in that case.
+    """
     if not pid:
-        return "a process of another container"
+        return "a process in another container"
     try:
         line = Path(f"/proc/{pid}/cmdline").read_bytes().replace(b"\0", b" ").strip()
         raw = line or Path(f"/proc/{pid}/comm").read_bytes().strip()
     except (FileNotFoundError, ProcessLookupError):
         return ""
     except OSError:
-        return "a process that this user may not look at"
+        return "a process that this user cannot inspect"
     return raw.decode(errors="replace")
 
 
 def age_of(pid: int) -> float:
-    """How long ago a process was started, in seconds; a great age for one that is not there."""
+    """Return the seconds since a process started, or infinity if it does not exist."""
     try:
         ticks = int(Path(f"/proc/{pid}/stat").read_text().rsplit(")", 1)[1].split()[19])
-        up = float(Path("/proc/uptime").read_text().split()[0])
+        uptime = float(Path("/proc/uptime").read_text().split()[0])
     except (OSError, ValueError, IndexError):
         return float("inf")
-    return max(up - ticks / os.sysconf("SC_CLK_TCK"), 0.0)
+    return max(uptime - ticks / os.sysconf("SC_CLK_TCK"), 0.0)
 
 
 def _ports(pid: int) -> tuple[int, ...]:
@@ -221,49 +240,53 @@ def _ports(pid: int) -> tuple[int, ...]:
 
 @composite
 def stop_holders(folders: Sequence[Path], grace: float = STOP_SECONDS / 2) -> tuple[int, ...]:
-    """Stop every etcd that has these files open and wait for its end: SIGTERM, and ``grace`` seconds later
-    SIGKILL. Returns the pids.
+    """Stop every etcd that uses ``directories``, wait for the processes to exit, and return their pids.
 
-    Raises RequorumError when what holds them is no etcd, cannot be seen, or does not end.
+    Each gets SIGTERM, then SIGKILL after ``grace`` seconds. Raises RequorumError if a process that holds the files is
+    not etcd, cannot be identified, or does not exit.
     """
     deadline = float("inf")
-    signalled: dict[int, float] = {}
-    ending: set[int] = set()
+    signaled_at: dict[int, float] = {}
+    stopping: set[int] = set()
     while True:
-        late = time.monotonic() > deadline  # a look may itself take that long: by the shell, on a busy host
+        # Check the deadline before scanning: on a busy host without Python, one scan can take the whole timeout.
+        timed_out = time.monotonic() > deadline
         running = holders_of(list(folders))
-        # etcd closes its files a second before its ports, and behind a fence its command line no longer leads to them.
-        ending = {pid for pid in ending if any(thread.state not in "ZX" for thread in threads_of(pid))}
-        if not running and not ending:
-            return tuple(signalled)
+        # Track the pids until they exit. etcd closes its files a second before its ports, and after fencing its command
+        # line no longer identifies the data dir.
+        stopping = {pid for pid in stopping if any(thread.state not in "ZX" for thread in threads_of(pid))}
+        if not running and not stopping:
+            return tuple(signaled_at)
         for holder in running:
             if not holder.command:
-                continue  # it ended between two looks
+                continue  # the process exited during the scan
             program = os.path.basename(holder.command.split(" ")[0])
             if holder.pid == 0 or "etcd" not in program:
                 raise RequorumError(
-                    f"{holder.command!r} (pid {holder.pid or 'unknown'}) has the member's files open, and it is no etcd",
-                    hint="find out what it is and stop it, then type the command again",
+                    f"{holder.command!r} (pid {holder.pid or 'unknown'}) has the member's files open and is not "
+                    "recognized as etcd",
+                    hint="identify and stop the process, then rerun the command",
                 )
-            ending.add(holder.pid)
-        for pid in sorted(ending):
-            if pid not in signalled:
-                signalled[pid] = time.monotonic()
+            stopping.add(holder.pid)
+        for pid in sorted(stopping):
+            if pid not in signaled_at:
+                signaled_at[pid] = time.monotonic()
                 signal_to(pid, signal.SIGTERM)
-            elif signalled[pid] + grace < time.monotonic():
+            elif signaled_at[pid] + grace < time.monotonic():
                 signal_to(pid, signal.SIGKILL)
         deadline = min(deadline, time.monotonic() + STOP_SECONDS)
-        if late:
+        if timed_out:
             raise RequorumError(
-                f"etcd (pid {min(ending) if ending else running[0].pid}) does not end within {STOP_SECONDS:.0f} s",
-                hint="no signal ends what waits for a disk: look at that host's disk (dmesg), or power the host off",
+                f"etcd (pid {min(stopping) if stopping else running[0].pid}) did not exit within {STOP_SECONDS:.0f} s",
+                hint="a process that is blocked on disk I/O cannot be killed; run `dmesg` on the host to check "
+                "its disk, or power the host off",
             )
         time.sleep(0.05)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Command:
-    """A process by the words of its command line. ``on_host``: it is in the host's own network."""
+    """A process and its command-line arguments. ``on_host`` is whether it is in the host's network namespace."""
 
     pid: int
     words: tuple[str, ...]
@@ -272,9 +295,9 @@ class Command:
 
 @part
 def commands() -> tuple[Command, ...]:
-    """Every process of this host, those in its containers too."""
-    found = []
-    own = _network("/proc/1")
+    """Return every process on this host that has a command line, including those in containers."""
+    processes = []
+    host_network = _network("/proc/1")
     for entry in Path("/proc").iterdir():
         if not entry.name.isdigit():
             continue
@@ -282,8 +305,10 @@ def commands() -> tuple[Command, ...]:
             raw = (entry / "cmdline").read_bytes().rstrip(b"\0")
             if raw:
                 words = tuple(raw.decode(errors="replace").split("\0"))
-                found.append(Command(pid=int(entry.name), words=words, on_host=_network(str(entry)) == own))
-    return tuple(found)
+                processes.append(
+                    Command(pid=int(entry.name), words=words, on_host=_network(str(entry)) == host_network)
+                )
+    return tuple(processes)
 
 
 def _network(process: str) -> str:
@@ -298,33 +323,35 @@ def _network(process: str) -> str:
 def stop_commands(
     lines: Sequence[Sequence[str]], programs: Sequence[str], grace: float = STOP_SECONDS / 2
 ) -> tuple[int, ...]:
-    """Stop every process with one of these command lines, to the word, or that runs one of these programs in the host's own
-    network (its command line may have changed since; one in a network of its own is somebody else's), and wait for its end.
-    Returns the pids; raises RequorumError for one that does not end.
+    """Stop the matching processes, wait for them to exit, and return their pids. Raises RequorumError on timeout.
+
+    A process matches if its command line equals one of ``lines``. Because command lines can change, it also matches if
+    it runs one of ``programs`` in the host's network namespace. The same program in another namespace belongs to an
+    unrelated workload.
     """
-    wanted = {tuple(line) for line in lines}
-    began: dict[int, float] = {}
+    command_lines = {tuple(line) for line in lines}
+    signaled_at: dict[int, float] = {}
     deadline = float("inf")
     while True:
-        late = time.monotonic() > deadline
+        timed_out = time.monotonic() > deadline
         running = [
             command
             for command in commands()
-            if command.words in wanted or (command.on_host and os.path.basename(command.words[0]) in programs)
+            if command.words in command_lines or (command.on_host and os.path.basename(command.words[0]) in programs)
         ]
         if not running:
-            return tuple(began)
-        if late:
+            return tuple(signaled_at)
+        if timed_out:
             raise RequorumError(
-                f"{running[0].words[0]} (pid {running[0].pid}) does not end within {STOP_SECONDS:.0f} s"
+                f"{running[0].words[0]} (pid {running[0].pid}) did not exit within {STOP_SECONDS:.0f} s"
             )
         now = time.monotonic()
         deadline = min(deadline, now + STOP_SECONDS)
         for pid in (command.pid for command in running):
-            if pid not in began:
-                began[pid] = now
+            if pid not in signaled_at:
+                signaled_at[pid] = now
                 signal_to(pid, signal.SIGTERM)
-            elif now > began[pid] + grace:
+            elif now > signaled_at[pid] + grace:
                 signal_to(pid, signal.SIGKILL)
         time.sleep(0.1)
 
@@ -336,25 +363,27 @@ def signal_to(pid: int, number: signal.Signals) -> None:
     except ProcessLookupError:
         return
     except OSError as err:
-        raise RequorumError(f"pid {pid} cannot be stopped: {err.strerror}", hint="run as its user") from err
+        raise RequorumError(
+            f"cannot stop process {pid}: {err.strerror}", hint="run requorum as the user who owns the process"
+        ) from err
 
 
 def start_detached(argv: Sequence[str], log: Path) -> int:
-    """Start a program that outlives this process, its output appended to a file. Returns its pid."""
+    """Start a program that outlives this process, and return its pid. Its output is appended to ``log``."""
     try:
-        with log.open("ab") as out:
-            # A child that outlives us must not be ours to reap: it is started through a shell that ends at once.
-            done = subprocess.run(
+        with log.open("ab") as log_file:
+            # Start the program through a shell that exits immediately, so that this process does not have to reap it.
+            result = subprocess.run(
                 ["/bin/sh", "-c", '"$@" >&2 & echo $!', "sh", *argv],
                 stdin=subprocess.DEVNULL,
                 stdout=subprocess.PIPE,
-                stderr=out,
+                stderr=log_file,
                 env={"PATH": system_commands.PATH},
                 cwd="/",
                 start_new_session=True,
                 check=True,
                 timeout=10,
             )
-        return int(done.stdout)
+        return int(result.stdout)
     except (subprocess.SubprocessError, ValueError) as err:
         raise RequorumError(f"{argv[0]} could not be started: {err}") from err

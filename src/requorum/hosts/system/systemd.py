@@ -1,15 +1,15 @@
-"""systemd on a host: what its units are, the fence that keeps one from starting, starting and stopping.
+"""Inspect, fence, start and stop systemd units.
 
-The fence is a drop-in of its own with a condition that names the drop-in itself: while the file is there the unit does
-not start, after a reboot neither. Masking is none: where the unit's own file lies in /etc/systemd/system, ``mask``
-fails and ``mask --runtime`` has no effect (measured, systemd 252).
+A fence is a drop-in whose start condition requires that the drop-in itself does not exist. The unit therefore cannot
+start while the file exists, even after a reboot. Masking is not an alternative: if the unit file is in
+/etc/systemd/system, ``mask`` fails and ``mask --runtime`` has no effect (observed with systemd 252).
 
-What several clusters of a host have in common, as kubelet, has a drop-in for each run that needs it stopped: it starts when the
-last of them is gone.
+A unit that several clusters share, such as kubelet, gets one drop-in for each run that needs it stopped. It can start
+again once the last one is removed.
 
-``daemon-reload`` reads every unit again, so a run's fences share one (adr 34). It tells systemd where a member's fence and
-first-start settings will lie (:func:`prepare`); from then on each is in force while its file is there. The reload that tidies up
-comes when the cluster is back (:func:`forget`, :func:`tidy`).
+``daemon-reload`` rereads every unit, so a run's fences share one reload. That reload registers the paths of a member's
+fence and first-start settings (:func:`prepare`), and each then applies whenever its file exists. A final reload cleans
+up once the cluster is running again (:func:`clear_overrides`, :func:`reload_if_stale`).
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ FENCE = "90-requorum-fence.conf"
 _FENCES = "90-requorum-fence"
 SETTINGS = "80-requorum.conf"
 PREPARED = "95-requorum-prepared.conf"
-NO_JOURNAL = "its journal cannot be read"
+NO_JOURNAL = "cannot read the unit's systemd journal"
 MARK = "# fenced by requorum run "
 BEFORE = "# before: "
 STOP_SECONDS = 120.0
@@ -46,15 +46,18 @@ _PROPERTIES = (
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Unit:
-    """A unit in systemd's own words. ``fences`` are the runs whose fences it has, ``before`` is what it was before those.
+    """A unit as reported by ``systemctl show``, together with its fences.
 
-    ``environment`` are the variables that are etcd's settings or stand in its command line; what else Environment= holds, and
-    every secret, stays on the host.
-
-    ``argv`` are the words of its command line as far as they can be told apart by their spaces: systemd prints them without
-    quotes. ``program`` is the file that it runs. Of ``env_files``, the ``optional`` ones may be missing.
-    ``root`` is the folder or image that it takes for ``/``, ``invocation`` names its last start; ``expands``: variables are
-    filled in.
+    - ``argv``: the command line, split at spaces. This is approximate, because systemd prints it without quotes.
+    - ``environment``: the variables that configure etcd or appear in the command line. Secrets and all other variables
+      never leave the host.
+    - ``fences``: the runs that have fenced the unit.
+    - ``before``: the unit's active and enabled states before it was fenced.
+    - ``optional``: the ``env_files`` that are allowed to be missing.
+    - ``program``: the path of the executable.
+    - ``root``: the directory or image that the unit uses as ``/``.
+    - ``invocation``: the id of the unit's most recent start.
+    - ``expands``: whether systemd expands variables in the command line.
     """
 
     name: str
@@ -84,40 +87,44 @@ class Unit:
 
     @property
     def fenced_by(self) -> str:
-        """The run whose fence it has, the first of several; empty for none."""
+        """The first run in ``fences``, or an empty string if the unit is not fenced."""
         return self.fences[0] if self.fences else ""
 
     @property
     def there(self) -> bool:
-        """Whether such a unit is installed."""
+        """Whether the unit is installed."""
         return self.load == "loaded"
 
     @property
     def wanted(self) -> bool:
-        """Whether it ran, or was to run at boot, before anybody fenced it."""
-        was = self.before or f"{self.active} {self.enabled}"
-        return bool({"active", "activating", "reloading", "enabled", "enabled-runtime"} & set(was.split()))
+        """Whether the unit was running or enabled at boot before it was fenced."""
+        states = self.before or f"{self.active} {self.enabled}"
+        return bool({"active", "activating", "reloading", "enabled", "enabled-runtime"} & set(states.split()))
 
 
 def folder_of(unit: str) -> Path:
-    """Where a unit's persistent drop-ins lie."""
+    """Return the directory of a unit's persistent drop-ins."""
     return Path("/etc/systemd/system") / f"{unit}.d"
 
 
 def _systemctl(*words: str, seconds: float = 30.0) -> str:
-    """It need not die with this process: systemd does the work, and killing systemctl cancels none of it."""
+    """Run systemctl and return its output. It may outlive this process, since killing it would not cancel systemd's
+    job.
+    """
     return commands.run(["systemctl", *words], seconds=seconds, env={"LC_ALL": "C"}, tied=False).out
 
 
 @composite
 def show(names: Sequence[str]) -> tuple[Unit, ...]:
-    """Units by name, installed or not; raises RequorumError where there is no systemd that answers."""
+    """Return the state of each named unit, whether or not it is installed. Raises RequorumError if systemd does not
+    respond.
+    """
     if not names:
         return ()
     try:
         output = _systemctl("show", f"--property={_PROPERTIES}", "--", *names)
     except commands.ProgramError as err:
-        raise RequorumError(f"systemd does not answer: {err}", hint="is this a host with systemd?") from err
+        raise RequorumError(f"cannot query systemd: {err}", hint="check that the host runs systemd") from err
     blocks = output.strip("\n").split("\n\n")
     if len(blocks) != len(names):
         raise RequorumError(f"`systemctl show` returned {len(blocks)} units for {len(names)} names")
@@ -131,8 +138,10 @@ def _unit(name: str, block: str) -> Unit:
         lists.setdefault(key, []).append(value)
     properties = {key: values[-1] for key, values in lists.items()}
     pairs = [word.partition("=") for value in lists.get("Environment", []) for word in _split(value)]
-    named = [_env_file(value) for value in lists.get("EnvironmentFiles", []) if value.strip()]
-    named = [(path, optional) for path, optional in named if not is_for_now(Path(path)) or files.there(Path(path))]
+    env_files = [_env_file(value) for value in lists.get("EnvironmentFiles", []) if value.strip()]
+    env_files = [
+        (path, optional) for path, optional in env_files if not is_for_now(Path(path)) or files.there(Path(path))
+    ]
     fences = _fences(name)
     return Unit(
         name=name,
@@ -143,8 +152,8 @@ def _unit(name: str, block: str) -> Unit:
         fragment=properties.get("FragmentPath", ""),
         argv=_argv(properties.get("ExecStart", "")),
         environment=tuple((key, value) for key, _, value in pairs if _may_leave(key, properties.get("ExecStart", ""))),
-        env_files=tuple(path for path, _ in named),
-        optional=tuple(path for path, may_be_missing in named if may_be_missing),
+        env_files=tuple(path for path, _ in env_files),
+        optional=tuple(path for path, may_be_missing in env_files if may_be_missing),
         user=properties.get("User", "") or "root",
         main_pid=int(properties.get("MainPID", "0") or 0),
         condition=properties.get("ConditionResult", "") == "yes",
@@ -163,7 +172,9 @@ def _unit(name: str, block: str) -> Unit:
 
 
 def _may_leave(name: str, command: str) -> bool:
-    """Whether a variable's value may leave the host: it tells how etcd, or what the unit runs, is set up, and is no secret."""
+    """Return whether a variable may be sent off the host. It must configure etcd or the unit's command, and not be a
+    secret.
+    """
     return (name.startswith("ETCD_") or name in _USED.findall(command)) and not _SECRET.search(name)
 
 
@@ -178,29 +189,32 @@ def _program(value: str) -> str:
 
 
 def _split(value: str) -> list[str]:
-    """Assignments as systemctl prints them: a word that needs it in double quotes, with a backslash before what a shell
-    would look at and C's escapes for control characters (shell_maybe_quote in escape.c)."""
+    """Split a list printed by systemctl into unquoted words.
+
+    systemctl double-quotes words if necessary, escapes shell metacharacters with a backslash, and uses C escapes for
+    control characters (shell_maybe_quote in escape.c).
+    """
     words: list[str] = []
-    word, begun, quote, position = "", False, "", 0
+    word, in_word, quote, position = "", False, "", 0
     while position < len(value):
         char = value[position]
         escape = _ESCAPE.match(value, position) if quote != "'" else None
         if escape:
             code = escape[1]
             word += chr(int(code, 8)) if code.isdigit() else _CONTROLS.get(code, code)
-            begun, position = True, escape.end() - 1
+            in_word, position = True, escape.end() - 1
         elif quote and char == quote:
             quote = ""
         elif not quote and char in "\"'":
-            quote, begun = char, True
+            quote, in_word = char, True
         elif not quote and char == " ":
-            if begun:
+            if in_word:
                 words.append(word)
-            word, begun = "", False
+            word, in_word = "", False
         else:
-            word, begun = word + char, True
+            word, in_word = word + char, True
         position += 1
-    return [*words, word] if begun else words
+    return [*words, word] if in_word else words
 
 
 def _argv(value: str) -> tuple[str, ...]:
@@ -210,7 +224,7 @@ def _argv(value: str) -> tuple[str, ...]:
 
 @dataclass(frozen=True)
 class _Fence:
-    """A drop-in that keeps a unit from starting, the run that wrote it, and what the unit was before."""
+    """A drop-in that prevents a unit from starting, with the run that wrote it and the unit's previous state."""
 
     path: Path
     run: str
@@ -235,7 +249,10 @@ def _fences(unit: str) -> list[_Fence]:
 
 @composite
 def fenced_by(name: str) -> str:
-    """The run whose fence a unit has; empty when none does. Only reads the file: systemd took it when it was written."""
+    """Return the run that has fenced a unit, or an empty string.
+
+    This reads only the drop-in files, because systemd loaded them when they were written.
+    """
     return next((fence.run for fence in _fences(name)), "")
 
 
@@ -243,33 +260,34 @@ def _reload() -> None:
     try:
         _systemctl("daemon-reload", seconds=60.0)
     except commands.ProgramError as err:
-        raise RequorumError(f"systemd does not read its units again: {err}") from err
+        raise RequorumError(f"cannot reload the systemd units: {err}") from err
 
 
 @composite
 @time_limit(STOP_SECONDS * 6)
 def fence(names: Sequence[str], run: str, *, shared: bool = False) -> tuple[Unit, ...]:
-    """Keep units from starting and stop them, in this order; done twice, it changes nothing. Returns them as they were.
+    """Fence units, then stop them in order, and return their previous states. The function is idempotent.
 
-    What is not installed is passed over. A fence of another run is taken over; where the units are ``shared`` with other
-    clusters it stays. One that is not shared is a member's, and is prepared (:func:`prepare`).
+    Units that are not installed are skipped. If the units are ``shared`` with other clusters, the fences of other runs
+    are kept. Otherwise they are members' units: another run's fence is replaced, and :func:`prepare` is called for
+    each.
     """
     units = [unit for unit in show(names) if unit.there]
-    unknown = False
+    needs_reload = False
     for unit in units:
         if run not in unit.fences:
             _write_fence(unit, run, f"{_FENCES}-{run}.conf" if shared else FENCE)
         needed = {str(fence.path) for fence in _fences(unit.name) if fence.run == run}
         if not shared:  # the prepared drop-in has the same condition as the fence
             needed = (needed - {str(folder_of(unit.name) / FENCE)}) | {prepare(unit.name)}
-        unknown = unknown or not needed <= set(unit.drop_ins)
-    if unknown:  # also where somebody died between writing a fence and telling systemd
+        needs_reload = needs_reload or not needed <= set(unit.drop_ins)
+    if needs_reload:  # also true if an earlier attempt crashed between writing a fence and reloading
         _reload()
     for unit in units:
         try:
             _systemctl("stop", unit.name, seconds=STOP_SECONDS)
         except commands.ProgramError as err:
-            raise RequorumError(f"{unit.name} does not stop: {err}") from err
+            raise RequorumError(f"cannot stop {unit.name}: {err}") from err
     return tuple(units)
 
 
@@ -277,9 +295,9 @@ def _write_fence(unit: Unit, run: str, name: str) -> None:
     path = folder_of(unit.name) / name
     files.make_dir(path.parent, 0o755)
     text = (
-        f"{MARK}{run}: it must not start now\n"
+        f"{MARK}{run}: this unit must not start\n"
         f"{BEFORE}{unit.before or f'{unit.active} {unit.enabled}'}\n"
-        f"# `requorum resume {run}` goes on, `requorum rollback {run}` puts everything back.\n"
+        f"# Run `requorum resume {run}` to continue, or `requorum rollback {run}` to undo.\n"
         f"[Unit]\nConditionPathExists=!{path}\n"
     )
     files.write_durably(path, text.encode(), 0o644)
@@ -287,34 +305,36 @@ def _write_fence(unit: Unit, run: str, name: str) -> None:
 
 @composite
 def prove_fence(name: str) -> str:
-    """Try to start a fenced unit; raises RequorumError unless systemd refuses. Returns what it said."""
+    """Try to start a fenced unit, and return a description of its state. Raises RequorumError if the unit starts."""
     with contextlib.suppress(commands.ProgramError):
         _systemctl("start", "--no-block", name)
         _systemctl("start", name, seconds=20.0)
     (unit,) = show([name])
     if unit.active in ("active", "activating", "reloading") or unit.main_pid:
-        raise RequorumError(f"the fence of {name} does not hold: it is {unit.active} ({unit.sub})")
-    return f"{name} is {unit.active}, its condition failed" if not unit.condition else f"{name} is {unit.active}"
+        raise RequorumError(f"{name} is {unit.active} ({unit.sub}) despite its fence")
+    return f"{name} is {unit.active}; its start condition failed" if not unit.condition else f"{name} is {unit.active}"
 
 
 @composite
 def unfence(names: Sequence[str], runs: Sequence[str] = (), *, reload: bool = True) -> None:
-    """Take the fences of some runs away, all where none is named; starts nothing. Without ``reload``, call :func:`tidy`
-    later."""
+    """Lift the fences of ``runs``, or all fences if ``runs`` is empty, without starting the units.
+
+    With ``reload=False``, call :func:`reload_if_stale` later.
+    """
     if _without_fences(names, runs) and reload:
         _reload()
 
 
 @composite
 def tidy(names: Sequence[str]) -> None:
-    """Reload if systemd still has a fence loaded whose file is gone; until then it warns that the unit has changed."""
+    """Reload systemd if it still has a deleted fence loaded. Until then, systemd warns that the unit changed on disk."""
     loaded = [Path(path) for unit in show(names) for path in unit.drop_ins]
     if any(path.name.startswith(_FENCES) and not files.there(path) for path in loaded):
         _reload()
 
 
 def _without_fences(names: Sequence[str], runs: Sequence[str] = ()) -> bool:
-    """Remove the files of the fences; returns whether there were any."""
+    """Remove the fence files of ``runs``, or of all runs if it is empty. Return whether any were removed."""
     changed = False
     for name in names:
         for fence in _fences(name):
@@ -331,8 +351,10 @@ def _prepared(name: str) -> tuple[Path, Path]:
 
 @composite
 def prepare(name: str) -> str:
-    """Write the drop-in that names a member's fence, and the env file of :func:`release`; returns its path. It changes nothing
-    while neither is there, and lasts until :func:`forget` or the next boot."""
+    """Write a runtime drop-in that refers to a member's fence and temporary environment file, and return its path.
+
+    The drop-in has no effect while neither file exists. It lasts until :func:`clear_overrides` or the next boot.
+    """
     drop_in, env = _prepared(name)
     if not files.there(drop_in):
         files.make_dir(drop_in.parent, 0o755)
@@ -342,32 +364,35 @@ def prepare(name: str) -> str:
 
 
 def is_for_now(path: Path) -> bool:
-    """Whether an env file is of :func:`release`: it is gone after the next boot."""
+    """Return whether ``path`` is a temporary environment file written by :func:`release`."""
     return path.parent == Path("/run") and path.name.startswith("requorum-")
 
 
 @composite
-def release(names: Sequence[str], for_now: str = "") -> None:
-    """Take the fences away; starts nothing. ``for_now`` are variables that count more than any env file, until
-    :func:`forget` or the next boot."""
-    unknown = False
+def release(names: Sequence[str], temporary_env: str = "") -> None:
+    """Lift all fences from the units without starting them.
+
+    ``temporary_env`` contains variables that override every environment file until :func:`clear_overrides` or the next
+    boot.
+    """
+    needs_reload = False
     for unit in show(names):
         _, env = _prepared(unit.name)
-        if for_now:
-            files.write_durably(env, for_now.encode(), 0o644)
+        if temporary_env:
+            files.write_durably(env, temporary_env.encode(), 0o644)
         else:
-            files.remove_made(env)  # of a run that was given up
-        unknown |= prepare(unit.name) not in unit.drop_ins  # the host has booted since its fence
+            files.remove_made(env)  # left by an abandoned run
+        needs_reload |= prepare(unit.name) not in unit.drop_ins  # the host has rebooted since it was fenced
     _without_fences(names)
-    if unknown:
+    if needs_reload:
         _reload()
 
 
 @composite
 def forget(name: str) -> None:
-    """Take back :func:`prepare`, and what :func:`release` set for now. A fence that is still there holds on."""
+    """Remove the runtime drop-in and the temporary variables of a unit. Any remaining fence stays in effect."""
     drop_in, env = _prepared(name)
-    for path in (env, _before(name)):  # first: the next drop-in would put settings that were left in force again
+    for path in (env, _before(name)):  # remove these first, or a later drop-in could reactivate stale settings
         if files.there(path):
             files.remove_made(path)
     if files.there(drop_in):
@@ -378,7 +403,7 @@ def forget(name: str) -> None:
 
 @composite
 def settle(name: str, text: str) -> None:
-    """Write the drop-in with settings of ours (none when ``text`` is empty)."""
+    """Write requorum's settings drop-in for a unit, or remove it if ``text`` is empty. Then reload systemd."""
     path = folder_of(name) / SETTINGS
     if text:
         files.make_dir(path.parent, 0o755)
@@ -392,7 +417,9 @@ def settle(name: str, text: str) -> None:
 @composite
 @time_limit(STOP_SECONDS)
 def start(names: Sequence[str], *, wait: bool) -> None:
-    """Start units in this order. Without ``wait`` nothing is waited for: a Type=notify etcd is up with its quorum."""
+    """Start units in order. Pass ``wait=False`` for a Type=notify etcd, which finishes starting only once it has
+    quorum.
+    """
     if names:
         with contextlib.suppress(commands.ProgramError):
             _systemctl("reset-failed", *names)
@@ -401,7 +428,9 @@ def start(names: Sequence[str], *, wait: bool) -> None:
         try:
             _systemctl(*words, seconds=STOP_SECONDS / 2)
         except commands.ProgramError as err:
-            raise RequorumError(f"{name} could not be started: {err}", hint=f"journalctl -u {quote(name)}") from err
+            raise RequorumError(
+                f"cannot start {name}: {err}", hint=f"run `journalctl -u {quote(name)}` on the host to see why"
+            ) from err
 
 
 @composite
@@ -411,13 +440,12 @@ def stop(name: str) -> None:
     try:
         _systemctl("stop", name, seconds=STOP_SECONDS)
     except commands.ProgramError as err:
-        raise RequorumError(f"{name} does not stop: {err}") from err
+        raise RequorumError(f"cannot stop {name}: {err}") from err
 
 
 @composite
 def log(name: str, lines: int, seconds: float = 0.0, invocation: str = "") -> str:
-    """The last lines that a unit wrote to the journal, or why they cannot be read: of the last seconds, or of one start of
-    it, where that is said."""
+    """Return a unit's last journal lines, or an error message if the journal cannot be read."""
     try:
         return read_log(name, lines, seconds, invocation)
     except commands.ProgramError as err:
@@ -425,7 +453,10 @@ def log(name: str, lines: int, seconds: float = 0.0, invocation: str = "") -> st
 
 
 def read_log(name: str, lines: int, seconds: float = 0.0, invocation: str = "") -> str:
-    """Return the same lines as :func:`log`. Raises ProgramError if the journal cannot be read."""
+    """Return a unit's last journal lines. Raises ProgramError if the journal cannot be read.
+
+    ``seconds`` limits the age of the lines, and ``invocation`` limits them to one start of the unit.
+    """
     since = [f"--since=-{seconds:.0f}s"] if seconds else []
     match = f"_SYSTEMD_INVOCATION_ID={invocation}" if invocation else f"_SYSTEMD_UNIT={name}"
     argv = ["journalctl", match, "-n", str(lines), "-o", "cat", "--no-pager", *since]
@@ -445,20 +476,25 @@ def _mark_of(name: str) -> str:
 
 @composite
 def mark(name: str) -> None:
-    """Write down, until the next boot, which start of a unit was its last: whatever that one said is not of the next."""
+    """Record a unit's current invocation id until the next boot, so that old errors are not blamed on the next start."""
     (unit,) = show([name])
     files.write_durably(_before(name), f"{unit.invocation}\n".encode(), 0o644)
 
 
 @composite
 def last_words(name: str) -> str:
-    """The last thing that a unit wrote to the journal since it was started last, the reason of its death before others:
-    never a reason of a start before."""
+    """Return the last fatal error from a unit's latest start or, if there is none, its last journal line.
+
+    Messages from earlier starts are never returned.
+    """
     (unit,) = show([name])
     if not unit.invocation:
-        return f"it has not been started since this host booted (journalctl -u {quote(name)} tells of before)"
+        return (
+            f"the unit has not been started since the host booted (run `journalctl -u {quote(name)}` for older "
+            "messages)"
+        )
     if unit.invocation == _mark_of(name):
-        return f"systemd has not begun to start it (systemctl status {quote(name)} says why)"
+        return f"systemd has not tried to start the unit yet (run `systemctl status {quote(name)}` to see why)"
     text = log(name, 200, invocation=unit.invocation)
     lines = [line for line in text.splitlines() if '"level":"fatal"' in line or "panic" in line]
     return lines[-1][:400] if lines else commands.last_line(text)
