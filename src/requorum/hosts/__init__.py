@@ -1,5 +1,5 @@
-"""What is done on a host: programs, files, processes.
+"""Run commands and manage files and processes on hosts.
 
-Everything that touches a host is a plain function of plain values, so that the same function can run in this process
-for this machine, and be sent to another one.
+Every host operation is an ordinary function with serializable arguments and results. The same function can therefore
+run in this process or on a remote host.
 """

@@ -1,4 +1,4 @@
-"""What this process is waiting for on which host, so that the command line can show it."""
+"""Track the host operations that this process is waiting for, so that the CLI can show progress."""
 
 import contextlib
 import threading
@@ -9,7 +9,11 @@ from dataclasses import dataclass
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Activity:
-    """An action on a host. ``describe`` is called only if it is shown; ``began`` is on the monotonic clock."""
+    """An operation in progress on a host.
+
+    - ``describe``: returns the progress text, and is called only if that text is shown.
+    - ``began``: the start time on the monotonic clock.
+    """
 
     host: str
     describe: Callable[[], str]
@@ -22,7 +26,7 @@ _LATEST: list[Activity] = []
 
 @contextlib.contextmanager
 def waiting(host: str, describe: Callable[[], str]) -> Iterator[None]:
-    """Record that this thread waits for a host. An inner wait hides the outer one while it lasts."""
+    """Record that this thread is waiting for a host during the block. A nested wait temporarily hides the outer one."""
     thread = threading.get_ident()
     outer = _BY_THREAD.get(thread)
     _BY_THREAD[thread] = activity = Activity(host=host, describe=describe, began=time.monotonic())
@@ -37,12 +41,12 @@ def waiting(host: str, describe: Callable[[], str]) -> Iterator[None]:
 
 
 def current() -> list[Activity]:
-    """Return the longest wait of each host, ordered by host."""
+    """Return the longest-running activity on each host, sorted by host name."""
     newest_first = sorted(_BY_THREAD.copy().values(), key=lambda activity: -activity.began)
     by_host = {activity.host: activity for activity in newest_first}
     return [by_host[host] for host in sorted(by_host)]
 
 
 def latest() -> Activity | None:
-    """Return the wait that ended last."""
+    """Return the activity that finished most recently, if any."""
     return _LATEST[0] if _LATEST else None

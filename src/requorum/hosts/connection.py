@@ -1,7 +1,4 @@
-"""A host as everything above sees it: functions that are called there, and files that are streamed.
-
-This machine is one too. A function of ours runs on a host as it runs here: the same code, called with plain values.
-"""
+"""Call functions and stream files on a host, with the same interface for this machine and for remote hosts."""
 
 import contextlib
 import functools
@@ -30,24 +27,25 @@ from requorum.hosts.system import capabilities, flock
 P = ParamSpec("P")
 T = TypeVar("T")
 Tell = Callable[[str], object]
-"""Told whom is waited for."""
+"""A callback that shows the operator a notice, such as which process requorum is waiting for."""
 
 HELLO_SECONDS = 45.0
 _MAX_TMPDIR_BYTES = 64
-"""A socket's path has at most 103 bytes on macOS and 107 on Linux. Our names take up to 18, and ssh appends 17."""
-_EARLIER_WORK = "the end of an earlier connection's work"
-SUDO_UNRESOLVED = (
-    f"sudo is unable to resolve the host's name, so each sudo call may wait for DNS; {client.RESOLVE_HINT}"
-)
+"""The maximum length of a TMPDIR that can contain control sockets.
+
+A socket path is limited to 103 bytes on macOS and 107 on Linux. requorum adds up to 18 bytes, and ssh adds 17.
+"""
+_EARLIER_WORK = "unfinished work from an earlier connection"
+SUDO_UNRESOLVED = f"sudo cannot resolve the host's name, so each sudo call may wait for DNS; {client.RESOLVE_HINT}"
 
 
 class Connection(Protocol):
-    """One host. Calls may come from any thread."""
+    """A thread-safe connection to one host."""
 
     name: str
     local: bool
     credentials: Credentials | None
-    """For the etcd on this host, if it denies a request."""
+    """The credentials to use if etcd on this host denies a request."""
 
     @property
     def has_python(self) -> bool:
@@ -55,26 +53,30 @@ class Connection(Protocol):
 
     @property
     def why_bare(self) -> str:
-        """Why the Python that is there will not do; empty where there is none, or it does."""
+        """The reason why the host's Python cannot run the agent. Empty if Python is usable or is not installed."""
 
     def call(self, function: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
-        """Run a function of ours there; raises what it raises. Lost: nobody knows whether it was done."""
+        """Run a requorum function on the host, and return its result or raise its error.
+
+        Raises ConnectionLost if the connection fails during the call. The function may or may not have run in that
+        case.
+        """
 
     def read_from(self, path: str, offset: int) -> "contextlib.AbstractContextManager[IO[bytes]]":
-        """A file's bytes from an offset on."""
+        """Open a file on the host for reading, starting at byte ``offset``."""
 
     def append_to(self, path: str) -> "contextlib.AbstractContextManager[IO[bytes]]":
-        """A file to append to, made with mode 0600."""
+        """Open a file on the host for appending. A new file gets mode 0600."""
 
     def hold(self, path: str) -> None:
-        """Be the only one that acts on that host with this file, until the connection ends; waits for who does, and says so."""
+        """Lock ``path`` on the host until the connection closes. If the lock is taken, notify the operator and wait."""
 
     def close(self) -> None:
-        """End it."""
+        """Close the connection."""
 
 
 class LocalConnection:
-    """This machine: functions are simply called."""
+    """A connection to this machine, which calls functions directly."""
 
     local = True
     has_python = True
@@ -87,37 +89,37 @@ class LocalConnection:
         self._held: list[str] = []
 
     def call(self, function: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
-        """Call it."""
+        """Call the function in this process."""
         with trace.call(self.name, function, args):
             return function(*args, **kwargs)
 
     @contextlib.contextmanager
     def read_from(self, path: str, offset: int) -> Iterator[IO[bytes]]:
-        """A file's bytes from an offset on."""
+        """Open a file for reading, starting at byte ``offset``."""
         with open(path, "rb") as file:
             file.seek(offset)
             yield file
 
     @contextlib.contextmanager
     def append_to(self, path: str) -> Iterator[IO[bytes]]:
-        """A file to append to."""
+        """Open a file for appending. A new file gets mode 0600."""
         with open(path, "ab", opener=lambda name, flags: os.open(name, flags, 0o600)) as file:
             yield file
 
     def hold(self, path: str) -> None:
-        """Be the only process here that acts with this file."""
+        """Lock ``path`` until the connection closes, waiting for any other holder first."""
         with activity.waiting(self.name, lambda: _EARLIER_WORK):
             flock.wait(self.name, lambda: flock.hold(path), self._tell)
         self._held.append(path)
 
     def close(self) -> None:
-        """Let others act."""
+        """Release this connection's locks."""
         while self._held:
             flock.let_go(self._held.pop())
 
 
 def _send_agent(session: client.Session) -> None:
-    """Send the agent's code. If the session has ended, reading its answer tells why."""
+    """Send the agent's code. Write errors are ignored, because reading the response reveals why the session ended."""
     raw = bundle.made()
     with contextlib.suppress(OSError, ValueError):
         session.stdin.write(f"{len(raw)}\n".encode() + raw)
@@ -125,7 +127,7 @@ def _send_agent(session: client.Session) -> None:
 
 
 class SshConnection:
-    """A machine over the operator's own ssh: an agent there answers calls; it is started when first needed."""
+    """A connection to a remote host through the operator's ssh client. The agent on the host starts on first use."""
 
     local = False
     credentials: Credentials | None = None
@@ -148,15 +150,15 @@ class SshConnection:
         self._shells = RootShells(name, functools.partial(self._session, tagged=False), lambda: self._tag)
         self._pythons = Interpreters(address.python)
         self.sudo_unresolved = False
-        """Whether sudo has said that it cannot resolve the host's own name."""
+        """Whether sudo has reported that it cannot resolve the host's own name."""
 
     @property
     def why_bare(self) -> str:
-        """Why the Python that is there will not do."""
+        """The reason why the host's Python cannot run the agent, or an empty string."""
         return self._pythons.rejection if self._shell is not None else ""
 
     def call(self, function: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
-        """Send it, and wait as long as the function may take."""
+        """Run the function on the host, and wait for the result up to the function's time limit."""
         channel = self._connected()
         with trace.call(self.name, function, args):
             if isinstance(channel, Shell):
@@ -170,7 +172,7 @@ class SshConnection:
         return not isinstance(self._connected(), Shell)
 
     def _connected(self) -> "Channel | Shell":
-        """The agent there; a plain shell where there is no Python to run one."""
+        """Connect if necessary, and return the channel to the agent, or a shell if the host has no usable Python."""
         with self._gate:
             if self._shell is not None:
                 logins.retrying(self._keep_master)
@@ -181,14 +183,14 @@ class SshConnection:
                     self._shell = Shell(self.name, self._session, self._shells)
                     self._adopt_master(session)
                     return self._shell
-                made = Channel(self.name, session)
+                channel = Channel(self.name, session)
                 try:
                     for path in self._held:
-                        self._wait(made, path)
+                        self._wait(channel, path)
                 except BaseException:
-                    made.session.process.kill()  # nothing may be done over it: the next one waits again
+                    channel.session.process.kill()  # unsafe to use without the locks; the next connection retries them
                     raise
-                self._channel = made
+                self._channel = channel
             return self._channel
 
     def _wait(self, channel: Channel, path: str) -> None:
@@ -196,15 +198,16 @@ class SshConnection:
             flock.wait(self.name, lambda: channel.call(flock.hold, (path,), {}), self._tell)
 
     def _hold_without_python(self, shell: Shell, paths: Collection[str]) -> None:
-        """Wait for other connections that hold any of ``paths``, then show in the tag of all later work that this one does."""
+        """Wait for other connections to release ``paths``, then claim them in the tag of this connection's processes."""
         with activity.waiting(self.name, lambda: _EARLIER_WORK):
             shell.wait_for_others(self._tag, self._tell, paths)
             self._tag = tag_of(self._master_tag, {*self._held, *paths})
             shell.show_tag_while(self._master_pid)
-            shell.wait_for_others(self._tag, self._tell, paths)  # another may have stopped waiting at the same moment
+            # Check again, because another connection may have claimed the paths at the same moment.
+            shell.wait_for_others(self._tag, self._tell, paths)
 
     def _login_stage(self) -> str:
-        """ssh creates its control socket as soon as it has logged in."""
+        """Return the current stage of the login. ssh creates its control socket as soon as it has authenticated."""
         return "sudo" if self.control.exists() else "ssh login"
 
     def _on_error_line(self, line: str) -> None:
@@ -214,7 +217,10 @@ class SshConnection:
             self._tell(f"warning: {self.name}: {SUDO_UNRESOLVED}")
 
     def _keep_master(self) -> None:
-        """A session that does nothing but carry the others, where no agent does; a new one waits for what others left."""
+        """Ensure that a host without Python has an idle ssh master session, which the other sessions share.
+
+        A new master session first waits for any work that earlier connections left running.
+        """
         if self._master is not None and self._shell is not None and self._shell.overran:
             self._master.end()
             self._shell.overran = False
@@ -245,41 +251,39 @@ class SshConnection:
             if self._held and self._shell is not None:
                 self._hold_without_python(self._shell, self._held)
         except BaseException:
-            master.end()  # nothing may be done over it: the next one waits again
+            master.end()  # unsafe to use without the locks; the next connection retries them
             raise
         self._master = master
 
     def begin(self) -> None:
-        """Let ssh log in while this process does something else; whatever goes wrong is told by the first call."""
+        """Start the ssh login in the background. If it fails, the first call on this connection reports the error."""
         with self._gate, contextlib.suppress(Unreachable):
             if self._channel is None and self._shell is None and self._begun is None:
                 self._begun = self._log_in()
                 threading.Thread(target=_send_agent, args=(self._begun,), daemon=True).start()
 
     def _log_in(self) -> client.Session:
-        """Start ssh, and through it a Python that waits for the agent's code."""
+        """Start ssh and a remote Python that waits for the agent's code."""
         argv = client.client_args(self.address, self.control, master=True)
         with contextlib.suppress(FileNotFoundError):
-            self.control.unlink()  # of a master that died
+            self.control.unlink()  # left by a master session that died
         trace.command("this machine", argv)
         self._master_tag = secrets.token_hex(8)
-        words = [bundle.BOOT, f"{client.TAG}={tag_of(self._master_tag)}", *self._pythons.candidates]
-        command = client.as_root(
-            shell_scripts.load("hosts/scripts/start_agent.sh"), words, password=bool(self.password)
-        )
+        args = [bundle.BOOT, f"{client.TAG}={tag_of(self._master_tag)}", *self._pythons.candidates]
+        command = client.as_root(shell_scripts.load("hosts/scripts/start_agent.sh"), args, password=bool(self.password))
         return self._start_master(argv, command)
 
     def _start_master(self, argv: list[str], command: str) -> client.Session:
         return logins.start(lambda: client.Session(argv, command, self.password, self._on_error_line), self.control)
 
     def _open(self) -> tuple[client.Session, bool]:
-        """Log in; return the session, and whether an agent has said hello on it."""
-        begun, self._begun = self._begun, None
-        session = begun or self._log_in()
+        """Log in, and return the session and whether the agent started."""
+        early_session, self._begun = self._begun, None
+        session = early_session or self._log_in()
         timer = client.killer(session, HELLO_SECONDS)
         try:
             with activity.waiting(self.name, self._login_stage):
-                if begun is None:
+                if early_session is None:
                     _send_agent(session)
                 hello, banner = read_greeting(session.stdout)
         finally:
@@ -290,13 +294,13 @@ class SshConnection:
             self._tag, self._master_pid = tag_of(self._master_tag), hello["no_python"]
             return session, False
         session.end()
-        # Once an agent has run here, the shell is no substitute: it would not wait for that agent's unfinished work.
+        # Never fall back to the shell after an agent has run: the shell would not wait for the agent's unfinished work.
         if self._channel is None and self._pythons.drop_broken(session.said()):
             return self._open()
         raise session.failure(self.name, self.address, banner)
 
     def hold(self, path: str) -> None:
-        """Be the only one that acts there, on every connection from now on."""
+        """Lock ``path`` on the host, and reacquire the lock after every reconnection."""
         channel = self._connected()
         if isinstance(channel, Shell):
             if path not in self._held:
@@ -308,7 +312,7 @@ class SshConnection:
 
     @contextlib.contextmanager
     def read_from(self, path: str, offset: int) -> Iterator[IO[bytes]]:
-        """A file's bytes from an offset on."""
+        """Open a file on the host for reading, starting at byte ``offset``."""
         channel = self._connected()
         if isinstance(channel, Shell):
             reading = channel.read_from(path, offset)
@@ -319,7 +323,7 @@ class SshConnection:
 
     @contextlib.contextmanager
     def append_to(self, path: str) -> Iterator[IO[bytes]]:
-        """A file to append to."""
+        """Open a file on the host for appending."""
         self._connected()
         with (
             activity.waiting(self.name, lambda: f"write {path}"),
@@ -327,14 +331,16 @@ class SshConnection:
         ):
             yield stream
 
-    def _session(self, script: str, words: Sequence[str], *, tagged: bool = True) -> client.Session:
-        """Start a script as root. An open shell is not ``tagged``, only its scripts are: nobody waits for an idle one."""
+    def _session(self, script: str, args: Sequence[str], *, tagged: bool = True) -> client.Session:
+        """Start a script as root. Pass ``tagged=False`` for a persistent shell, so that other connections do not wait
+        for it.
+        """
         argv = client.client_args(self.address, self.control, master=False)
-        command = client.as_root(script, words, password=bool(self.password), tag=self._tag if tagged else "")
+        command = client.as_root(script, args, password=bool(self.password), tag=self._tag if tagged else "")
         return client.Session(argv, command, self.password)
 
     def close(self) -> None:
-        """End the agent and with it the connection."""
+        """Stop the agent and close all ssh sessions."""
         self._shells.close()
         if self._begun is not None:
             self._begun.process.kill()
@@ -349,24 +355,27 @@ class SshConnection:
 
 
 def socket_directory() -> tempfile.TemporaryDirectory[str]:
-    """Create a private directory for control sockets, in /tmp if TMPDIR is too long or has a ``%``, which ssh would expand."""
+    """Create a private directory for ssh control sockets.
+
+    It is created in /tmp if TMPDIR is too long or contains ``%``, which ssh would expand.
+    """
     parent = tempfile.gettempdir()
     usable = len(os.fsencode(parent)) <= _MAX_TMPDIR_BYTES and "%" not in parent
     return tempfile.TemporaryDirectory(prefix="rq-", dir=parent if usable else "/tmp")  # noqa: S108
 
 
 class Connections:
-    """One connection for each host of a cluster; each is made when it is first needed."""
+    """The connections to a cluster's hosts, by host name. Each connects on first use."""
 
     def __init__(self, addresses: Mapping[str, Address], password: str = "", tell: Tell = str) -> None:
         if local := [name for name, address in addresses.items() if address.local]:
             capabilities.require_linux(f"a local host ({', '.join(local)})")
         self._folder = socket_directory() if len(local) < len(addresses) else None
-        folder = Path(self._folder.name) if self._folder else Path()
+        directory = Path(self._folder.name) if self._folder else Path()
         self._all: dict[str, Connection] = {
             name: LocalConnection(name, tell)
             if address.local
-            else SshConnection(name, address, folder / str(number), password, tell)
+            else SshConnection(name, address, directory / str(number), password, tell)
             for number, (name, address) in enumerate(addresses.items())
         }
 
@@ -380,24 +389,24 @@ class Connections:
         return self._all[name]
 
     def begin(self, but: Collection[str]) -> None:
-        """Begin to log in to all hosts ``but`` some, and wait for none."""
+        """Start background logins to all remote hosts except those in ``exclude``."""
         remote = [host for name, host in self._all.items() if name not in but and isinstance(host, SshConnection)]
         for connection in remote:
             connection.begin()
         if remote:
-            bundle.made()  # a thread that competes with the caller's imports would take until they end
+            bundle.made()  # build it now: in a background thread, it would be starved by the caller's imports
 
     def sudo_unresolved(self, name: str) -> bool:
-        """Whether sudo on a host has said that it cannot resolve the host's own name."""
+        """Return whether sudo on a host has reported that it cannot resolve the host's own name."""
         connection = self._all[name]
         return isinstance(connection, SshConnection) and connection.sudo_unresolved
 
     def names(self) -> list[str]:
-        """Every host."""
+        """Return the names of all hosts."""
         return list(self._all)
 
     def close(self) -> None:
-        """End them all."""
+        """Close all connections."""
         parallel_map(lambda connection: connection.close(), self._all.values())
         if self._folder:
             self._folder.cleanup()

@@ -1,6 +1,6 @@
-"""The etcd credentials that a connection carries. They are held in memory only, and are part of no plan or report.
+"""The etcd credentials of a connection. They are kept only in memory, and never appear in a plan or report.
 
-Runs on the hosts too: Python 3.8, standard library only.
+This module also runs on the hosts.
 """
 
 from __future__ import annotations
@@ -11,10 +11,11 @@ from dataclasses import dataclass, field
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Credentials:
-    """A ``user`` with a ``password``, or the paths of a client certificate and its key.
+    """An etcd user and password, or the paths of a client certificate and its key.
 
-    ``pem`` is the content of both files if they are on the operator's machine. ``optional``: the certificate comes from
-    etcdctl's variables, which are often set only for TLS, so it is no mistake if it belongs to no etcd user.
+    - ``pem``: the contents of the certificate and key files, if they are on the operator's machine.
+    - ``optional``: whether the certificate comes from etcdctl's environment variables. Those are often set only for
+      TLS, so it is not an error if the certificate matches no etcd user.
     """
 
     user: str = ""
@@ -26,7 +27,7 @@ class Credentials:
 
     @property
     def label(self) -> str:
-        """A description for messages."""
+        """A description of the credentials that is safe to show in messages."""
         return f"the password of user {self.user}" if self.password else f"the certificate {self.cert}"
 
 

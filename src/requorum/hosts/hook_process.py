@@ -1,6 +1,6 @@
-"""Run a hook in a process group of its own, on this machine or on a host, and end the whole group with it.
+"""Run a hook in its own process group, locally or on a host, and kill the whole group when the hook exits.
 
-A host needs only a POSIX shell and coreutils for this, so hosts with and without Python behave alike.
+A host needs only a POSIX shell and coreutils, so hooks behave the same with and without Python.
 """
 
 import contextlib
@@ -23,7 +23,7 @@ from requorum.hosts.parallel import Task
 from requorum.hosts.system import commands
 
 MAX_OUTPUT = 1 << 16
-"""Only this many bytes from the end of a hook's output are kept."""
+"""The maximum number of bytes kept from the end of a hook's output."""
 GRACE_SECONDS = 5
 """The time between SIGTERM and SIGKILL."""
 _POLL_SECONDS = 0.05
@@ -32,7 +32,11 @@ _TIMEOUT_STATUSES = (124, 128 + signal.SIGKILL)
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Ended:
-    """How a hook ended. ``status`` is set if it exited, and is 128 + N after signal N. ``output`` may contain secrets."""
+    """The outcome of a hook process.
+
+    - ``status``: the exit status if the hook exited, or 128 + N if signal N killed it.
+    - ``output``: the end of the hook's output, which may contain secrets.
+    """
 
     how: Literal["exited", "timed-out", "interrupted"]
     status: int | None = None
@@ -42,7 +46,7 @@ class Ended:
 def run_here(
     argv: Sequence[str], env: Mapping[str, str], cwd: str, seconds: float, interrupted: Callable[[], bool]
 ) -> Ended:
-    """Run a hook with the operator's environment plus ``env``; raises OSError if it cannot be started."""
+    """Run a hook on this machine with the operator's environment plus ``env``. Raises OSError if it cannot start."""
     trace.command("this machine", argv)
     child = subprocess.Popen(
         argv,
@@ -72,7 +76,7 @@ def run_here(
 
 
 def _has_exited(child: subprocess.Popen[bytes]) -> bool:
-    """Return whether a child has exited. If possible it is not reaped, so that its group id stays reserved."""
+    """Return whether a child has exited. Avoid reaping it if possible, so that its process group id is not reused."""
     if not hasattr(os, "waitid"):  # macOS before Python 3.13
         return child.poll() is not None
     return os.waitid(os.P_PID, child.pid, os.WEXITED | os.WNOHANG | os.WNOWAIT) is not None
@@ -81,12 +85,12 @@ def _has_exited(child: subprocess.Popen[bytes]) -> bool:
 def _collect(
     child: subprocess.Popen[bytes], pipe: int, output: bytearray, seconds: float, interrupted: Callable[[], bool]
 ) -> bool:
-    """Read a child's output until it exits; return whether it did."""
+    """Collect a child's output until it exits, times out or is interrupted. Return whether it exited."""
     deadline, pipes = time.monotonic() + seconds, [pipe]
     while True:
         exited = _has_exited(child)
         if select.select(pipes, [], [], 0 if exited else _POLL_SECONDS)[0]:
-            chunk = os.read(pipe, 1 << 20)  # all that a pipe can hold
+            chunk = os.read(pipe, 1 << 20)  # the maximum capacity of a pipe
             output += chunk
             del output[:-MAX_OUTPUT]
             pipes = pipes if chunk else []
@@ -102,12 +106,12 @@ def _signal_group(group: int, number: signal.Signals) -> None:
 def run_on(
     host: Connection, argv: Sequence[str], env: Mapping[str, str], seconds: float, interrupted: Callable[[], bool]
 ) -> Ended:
-    """Run a hook on a host; raises RequorumError if its outcome is unknown. The host enforces the timeout by itself."""
+    """Run a hook on a host, which enforces the timeout itself. Raises RequorumError if the outcome is unknown."""
     token, began = secrets.token_hex(16), time.monotonic()
     script = shell_scripts.load("hosts/scripts/run_hook.sh")
-    words = ["sh", "-c", script, token, str(seconds), str(GRACE_SECONDS), str(MAX_OUTPUT), *argv]
+    command = ["sh", "-c", script, token, str(seconds), str(GRACE_SECONDS), str(MAX_OUTPUT), *argv]
     limit = seconds + 4 * GRACE_SECONDS
-    call = Task(lambda: host.call(commands.run, words, seconds=limit, env={"HOME": "/root", **env}, cwd="/"))
+    call = Task(lambda: host.call(commands.run, command, seconds=limit, env={"HOME": "/root", **env}, cwd="/"))
     killed = False
     try:
         while not call.wait(1 if killed else _POLL_SECONDS):
@@ -118,15 +122,15 @@ def run_on(
         _kill_on(host, token)
         raise
     try:
-        output, _, last = call.result().out.rpartition("\n")
+        output, _, status_line = call.result().out.rpartition("\n")
     except commands.TimedOut:  # a process that left the group still holds the hook's output open
         _kill_on(host, token)
         return Ended(how="timed-out")
     except commands.ProgramError as err:
-        raise RequorumError(f"its shell on {host.name} did not finish") from err
-    if not (last.isascii() and last.isdigit() and len(last) <= 3):
-        raise RequorumError(f"{host.name} reported no exit status")
-    status, output = int(last), output[-MAX_OUTPUT:]
+        raise RequorumError(f"the hook's shell on {host.name} did not finish") from err
+    if not (status_line.isascii() and status_line.isdigit() and len(status_line) <= 3):
+        raise RequorumError(f"{host.name} did not report the hook's exit status")
+    status, output = int(status_line), output[-MAX_OUTPUT:]
     if killed and status:
         return Ended(how="interrupted", output=output)
     if status in _TIMEOUT_STATUSES and time.monotonic() - began >= seconds:
@@ -135,7 +139,7 @@ def run_on(
 
 
 def _kill_on(host: Connection, token: str) -> None:
-    """Kill the processes of one hook, which carry its token in their environment."""
+    """Kill every process on the host that has the hook's token in its environment."""
     with contextlib.suppress(RequorumError, commands.ProgramError, OSError):
         script = shell_scripts.load("hosts/scripts/kill_hook.sh")
         host.call(commands.run, ["sh", "-c", script, token], seconds=GRACE_SECONDS)

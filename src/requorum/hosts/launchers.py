@@ -1,4 +1,4 @@
-"""Whether a command would start when a daemon runs it. The command is only inspected, never run."""
+"""Check whether a daemon could start a command, without running the command."""
 
 import os
 import re
@@ -9,13 +9,17 @@ from requorum.hosts.system import commands, files
 
 
 def fault(host: Connection, command: str, search_path: str) -> str:
-    """Return why ``command`` would not start with this PATH; empty if it would. Raises OSError or RequorumError."""
+    """Return why ``command`` would fail to start with ``search_path`` as its PATH, or an empty string if it would
+    start.
+
+    Raises OSError or RequorumError if the check itself fails.
+    """
     program = _find(host, command, search_path)
     if program is None:
-        return f"{command} is not an executable file" if "/" in command else f"{command} is not in {search_path}"
+        return f"{command} is not an executable file" if "/" in command else f"{command} was not found in {search_path}"
     shebang = re.match(rb"#! *(?:/usr/bin/env +(?=\w))?([^\s\0]+)", host.call(files.read_begin, program, 256))
     if shebang and not _find(host, interpreter := os.fsdecode(shebang[1]), search_path):
-        return f"{program} needs {interpreter}, which is missing"
+        return f"{program} needs the interpreter {interpreter}, which is missing"
     return ""
 
 

@@ -1,4 +1,4 @@
-"""Where a file lies: on a host of the inventory, or on this machine."""
+"""File locations of the form ``HOST:PATH``, or plain paths on this machine."""
 
 from collections.abc import Collection
 from dataclasses import dataclass
@@ -6,7 +6,7 @@ from dataclasses import dataclass
 
 @dataclass(frozen=True, slots=True)
 class Location:
-    """A file; ``host`` is empty for this machine. Printed as it is typed: ``HOST:/PATH``, or the path alone."""
+    """A path on an inventory host, or on this machine if ``host`` is empty."""
 
     host: str
     path: str
@@ -16,11 +16,11 @@ class Location:
 
     @property
     def whole(self) -> bool:
-        """Whether the path says where the file lies, whatever the current folder is."""
+        """Whether the path is absolute."""
         return self.path.startswith("/")
 
 
 def location(text: str, hosts: Collection[str]) -> Location:
-    """What was typed: ``HOST:PATH`` where it begins with the name of a host, else a path on this machine, colons and all."""
+    """Parse ``HOST:PATH``. Text that does not start with one of ``hosts`` is a local path, even if it contains colons."""
     host, colon, path = text.partition(":")
     return Location(host, path) if colon and host in hosts else Location("", text)

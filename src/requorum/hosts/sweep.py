@@ -1,7 +1,7 @@
-"""Do one short job on each of thousands of hosts, with a bounded number of processes, threads and descriptors.
+"""Run a short job on up to thousands of hosts, with a bounded number of processes, threads and file descriptors.
 
-Each host gets one login and one root shell, which ends with its job. No agent is sent, so the job can use only what works
-on a host without Python.
+Each host gets one login and one root shell, which is closed after the job. No agent is sent, so the job can call only
+functions that work without Python.
 """
 
 import contextlib
@@ -31,25 +31,25 @@ R = TypeVar("R")
 def sweep(
     addresses: Mapping[str, Address], job: Callable[[Connection], R], password: str, deadline: float = math.inf
 ) -> dict[str, R | Exception]:
-    """Return the result of ``job`` for each host, or the error that prevented it.
+    """Run ``job`` on every host, and return each host's result or error.
 
-    At ``deadline``, on the monotonic clock, every unfinished host gets a TimeoutError. If dead hosts could use up that
-    time, all hosts first get a short connect timeout. Those that do not answer get a second try in half of the time that
-    is left, and keep their first error if that is not enough.
+    Hosts that have not finished by ``deadline``, on the monotonic clock, get a TimeoutError. If dead hosts could use up
+    the available time, the first pass uses a short connect timeout. Hosts that did not respond are then retried within
+    half of the remaining time. A host keeps its first error if that time runs out.
     """
     limit = process_limit()
     settings = _Settings(password=password, deadline=deadline)
 
-    def visit(names: Sequence[str], using: _Settings) -> dict[str, R | Exception]:
-        found = parallel_map(lambda name: _visit(name, addresses[name], job, using), names, limit=limit)
-        return dict(zip(names, found, strict=True))
+    def visit(names: Sequence[str], pass_settings: _Settings) -> dict[str, R | Exception]:
+        outcomes = parallel_map(lambda name: _visit(name, addresses[name], job, pass_settings), names, limit=limit)
+        return dict(zip(names, outcomes, strict=True))
 
-    share = (deadline - time.monotonic()) / 2 * limit / max(len(addresses), 1)
-    if len(addresses) <= limit or share >= client.CONNECT_SECONDS:
+    seconds_per_host = (deadline - time.monotonic()) / 2 * limit / max(len(addresses), 1)
+    if len(addresses) <= limit or seconds_per_host >= client.CONNECT_SECONDS:
         return visit([*addresses], settings)
-    results = visit([*addresses], replace(settings, connect_seconds=share, retry_seconds=share))
-    again = [name for name, result in results.items() if isinstance(result, client.NoAnswer | client.Dropped)]
-    retried = visit(again, replace(settings, deadline=(time.monotonic() + deadline) / 2))
+    results = visit([*addresses], replace(settings, connect_seconds=seconds_per_host, retry_seconds=seconds_per_host))
+    unresponsive = [name for name, result in results.items() if isinstance(result, client.NoAnswer | client.Dropped)]
+    retried = visit(unresponsive, replace(settings, deadline=(time.monotonic() + deadline) / 2))
     return results | {name: result for name, result in retried.items() if not isinstance(result, TimeoutError)}
 
 
@@ -64,19 +64,19 @@ class _Settings:
 def _visit(name: str, address: Address, job: Callable[[Connection], R], settings: _Settings) -> R | Exception:
     result: R | Exception
     if time.monotonic() >= settings.deadline:
-        return TimeoutError("the time ran out before it was reached")
+        return TimeoutError("timed out before the host was contacted")
     try:
         with contextlib.ExitStack() as cleanup, activity.waiting(name, lambda: "ssh"):
             result = job(LocalConnection(name) if address.local else _connect(name, address, settings, cleanup))
     except (RequorumError, OSError, commands.ProgramError) as err:
         result = err.with_traceback(None)  # thousands of tracebacks would keep their sessions in memory
-    # A job cannot tell a session that the deadline has ended from a host that went away.
-    return result if time.monotonic() < settings.deadline else TimeoutError("the time ran out")
+    # Discard a late result: the job cannot distinguish a session killed at the deadline from a host that went down.
+    return result if time.monotonic() < settings.deadline else TimeoutError("timed out")
 
 
 def _connect(name: str, address: Address, settings: _Settings, cleanup: contextlib.ExitStack) -> Shell:
-    def log_in(script: str, words: Sequence[str]) -> client.Session:
-        command = client.as_root(script, words, password=bool(settings.password))
+    def log_in(script: str, args: Sequence[str]) -> client.Session:
+        command = client.as_root(script, args, password=bool(settings.password))
         with contextlib.ExitStack() as attempt:
             control = Path(attempt.enter_context(socket_directory()), "0")
             timeout = math.ceil(max(settings.connect_seconds, logins.LIMITER.overdue_seconds))
@@ -94,9 +94,9 @@ def _connect(name: str, address: Address, settings: _Settings, cleanup: contextl
                 return session
         raise session.failure(name, address)
 
-    def opener(script: str, words: Sequence[str]) -> client.Session:
-        give_up = min(settings.deadline, time.monotonic() + settings.retry_seconds)
-        return logins.retrying(lambda: log_in(script, words), give_up)
+    def opener(script: str, args: Sequence[str]) -> client.Session:
+        retry_deadline = min(settings.deadline, time.monotonic() + settings.retry_seconds)
+        return logins.retrying(lambda: log_in(script, args), retry_deadline)
 
     shells = RootShells(name, opener)
     shells.prepare()
@@ -104,6 +104,6 @@ def _connect(name: str, address: Address, settings: _Settings, cleanup: contextl
 
 
 def _kill(session: client.Session) -> None:
-    """End ssh and its proxy command, which would otherwise wait for a dead host for minutes."""
+    """Kill ssh and its proxy command, which would otherwise wait minutes for a dead host."""
     with contextlib.suppress(OSError):
         os.killpg(session.process.pid, signal.SIGKILL)

@@ -1,4 +1,4 @@
-"""How long a function may take on a host, and where the parts of one are done that has to run elsewhere than its host."""
+"""Decorators that set a host function's time limit and define how it runs on a host without Python."""
 
 from __future__ import annotations
 
@@ -14,23 +14,26 @@ USUAL_SECONDS = 60.0
 
 
 def time_limit(seconds: float) -> Callable[[F], F]:
-    """Say that a function may take longer (or must be faster) than usual."""
+    """Return a decorator that overrides the default time limit for remote calls of a function."""
 
     def mark(function: F) -> F:
-        setattr(function, "seconds", seconds)  # noqa: B010 - a callable has no such attribute for mypy
+        setattr(function, "seconds", seconds)  # noqa: B010 - mypy rejects a direct assignment
         return function
 
     return mark
 
 
 def seconds_of(function: Callable[..., Any], named: float | None = None) -> float:
-    """A function's limit; little more than the one that it was given itself (``named``), where it takes one."""
+    """Return the time limit for a remote call of ``function``.
+
+    If the call has its own timeout, ``requested``, the limit is at most that timeout plus :data:`DEFAULT_SECONDS`.
+    """
     limit = float(getattr(function, "seconds", USUAL_SECONDS))
     return limit if named is None else min(limit, named + USUAL_SECONDS)
 
 
 def seconds_for(size: int) -> float:
-    """How long a program may take that reads and writes so many bytes: two minutes, and a second for every 5 MB."""
+    """Return the timeout for a program that processes ``size`` bytes: two minutes, plus one second per 5 MB."""
     return 120 + size / 5e6
 
 
@@ -39,7 +42,7 @@ _HOST: ContextVar[Any] = ContextVar("host", default=None)
 
 @contextlib.contextmanager
 def on(host: Any) -> Iterator[None]:
-    """Let every :func:`part` that is called here be done on a host that cannot run our code."""
+    """Forward every call of a :func:`primitive` function in the block to ``host``, which has no Python."""
     token = _HOST.set(host)
     try:
         yield
@@ -48,28 +51,31 @@ def on(host: Any) -> Iterator[None]:
 
 
 def elsewhere() -> bool:
-    """Whether what is called here is to be done on another machine."""
+    """Return whether primitive calls are currently being forwarded to a remote host."""
     return _HOST.get() is not None
 
 
 def part(function: F) -> F:
-    """A function that others are made of: done where they are meant to be done."""
+    """Mark a function as a basic host operation, which :func:`forward_to` redirects to its shell fallback."""
 
     @functools.wraps(function)
-    def done(*args: Any, **kwargs: Any) -> Any:
+    def dispatch(*args: Any, **kwargs: Any) -> Any:
         host = _HOST.get()
-        return function(*args, **kwargs) if host is None else host.call(done, *args, **kwargs)
+        return function(*args, **kwargs) if host is None else host.call(dispatch, *args, **kwargs)
 
-    made: Any = done
-    return made  # type: ignore[no-any-return]
+    wrapper: Any = dispatch
+    return wrapper  # type: ignore[no-any-return]
 
 
 def composite(function: F) -> F:
-    """Say that a function only calls others on a host: where that cannot run our code it runs here, and each of them there."""
-    setattr(function, "made_of_parts", True)  # noqa: B010 - a callable has no such attribute for mypy
+    """Mark a function that accesses its host only through :func:`primitive` functions.
+
+    If the host has no Python, the function runs on this machine and each primitive call is forwarded to the host.
+    """
+    setattr(function, "composite", True)  # noqa: B010 - mypy rejects a direct assignment
     return function
 
 
 def is_composite(function: Callable[..., Any]) -> bool:
-    """Whether a function is marked so."""
-    return bool(getattr(function, "made_of_parts", False))
+    """Return whether a function is decorated with :func:`composite`."""
+    return bool(getattr(function, "composite", False))

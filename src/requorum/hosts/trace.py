@@ -1,4 +1,4 @@
-"""What is run where, for the logger ``requorum.calls``: commands, paths and units, never the content of a file."""
+"""Log host calls to the ``requorum.calls`` logger. Commands, paths and unit names are logged, but never file contents."""
 
 import contextlib
 import logging
@@ -16,7 +16,7 @@ _NAME = re.compile(r"/\S*|\S+\.service|https?://[^\s@]+")
 
 @contextlib.contextmanager
 def call(host: str, function: Callable[..., object], args: Sequence[object]) -> Iterator[None]:
-    """Log a call of one of our functions on a host, and record the wait for it."""
+    """Log a function call on a host, and show it as the host's current activity during the block."""
     if _LOG.isEnabledFor(logging.DEBUG):
         command(host, _words(function, args))
     with activity.waiting(host, lambda: _action(function, args)):

@@ -1,6 +1,7 @@
-"""A file from one host to others at the same time: straight where the members trust each other, else through this process.
+"""Copy a file from one host to several others in parallel, either directly over peer TLS or through this process.
 
-Nothing lands on this machine's disk. A copy that broke off is gone on with: what had arrived is kept beside the target.
+Relayed data is never written to this machine's disk. An interrupted copy resumes from the partial file next to its
+target.
 """
 
 import contextlib
@@ -21,7 +22,7 @@ from requorum.hosts.system import files, peer_transfer
 from requorum.hosts.system.peer_transfer import PeerTls
 
 Tell = Callable[[str, int, int], None]
-"""Told the host, how many bytes have gone there, and of how many."""
+"""A progress callback that receives the host name, the bytes copied so far and the total size."""
 
 BLOCK = 1 << 20
 _PIPE_BYTES = 1 << 20
@@ -42,38 +43,42 @@ class _Target:
 
 
 def copy(source: Connection, path: str, targets: Sequence[tuple[Connection, str]], sha256: str, tell: Tell) -> None:
-    """Copy a file to some hosts; on disk there, and its sha256 compared, when this returns.
+    """Copy a file to each target through this process, verify its SHA-256, and sync it to disk.
 
-    Raises RequorumError with the first host that went wrong; the others are let finish.
+    If a target fails, the others still finish. RequorumError is then raised for the first failed target.
     """
     size = source.call(files.size_of, path)
-    wanted = [(host, Path(target)) for host, target in targets]
+    pending = [(host, Path(target)) for host, target in targets]
     for _ in range(2):
-        aims = [_Target(host, target, host.call(files.size_if_there, files.part_of(target))) for host, target in wanted]
-        if source.local and all(host.local for host, _ in wanted):
-            for target in aims:
+        transfers = [
+            _Target(host, target, host.call(files.size_if_there, files.part_of(target))) for host, target in pending
+        ]
+        if source.local and all(host.local for host, _ in pending):
+            for target in transfers:
                 target.host.call(files.remove_made, target.part)
                 target.host.call(files.copy_durably, Path(path), target.part)
         else:
-            for target in aims:
+            for target in transfers:
                 if target.offset > size:
                     target.host.call(files.remove_made, target.part)
                     target.offset = 0
-            _stream(source, path, size, aims, tell)
-        whole = parallel_map(lambda target: target.host.call(files.finish_part, target.part, target.path, sha256), aims)
-        wanted = [(target.host, target.path) for target, right in zip(aims, whole, strict=True) if not right]
-        if not wanted:
+            _stream(source, path, size, transfers, tell)
+        verified = parallel_map(
+            lambda target: target.host.call(files.finish_part, target.part, target.path, sha256), transfers
+        )
+        pending = [(target.host, target.path) for target, intact in zip(transfers, verified, strict=True) if not intact]
+        if not pending:
             return
-    names = ", ".join(host.name for host, _ in wanted)
+    names = ", ".join(host.name for host, _ in pending)
     raise RequorumError(
-        f"{names}: what arrived is not what was sent: its sha256 is not {sha256}",
-        hint="the disk or the memory of one of these hosts may be failing; resume copies it again",
+        f"{names}: the copied file is corrupt: its SHA-256 does not match {sha256}",
+        hint="a disk or the memory on one of these hosts may be failing; resume the run to copy the file again",
     )
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Peer:
-    """A host by the address under which the members know it."""
+    """A member's host, with the address, port and TLS files that it uses for peer traffic."""
 
     host: Connection
     address: str
@@ -82,7 +87,7 @@ class Peer:
 
 
 def straight(source: Peer, path: str, targets: Sequence[tuple[Peer, str]], sha256: str, tell: Tell) -> list[Peer]:
-    """Copy a file from a member's host straight to others'; returns those that it could not be brought to this way."""
+    """Copy a file directly from one member's host to others. Return the targets for which the copy failed."""
     size = source.host.call(files.size_of, path)
     token = secrets.token_bytes(peer_transfer.TOKEN_BYTES)
     try:
@@ -90,42 +95,42 @@ def straight(source: Peer, path: str, targets: Sequence[tuple[Peer, str]], sha25
     except RequorumError:
         return [peer for peer, _ in targets]
 
-    def one(peer: Peer, target: str) -> bool:
+    def fetch(peer: Peer, target: str) -> bool:
         part = files.part_of(Path(target))
         ended = threading.Event()
         watch = threading.Thread(target=_watch, args=(peer.host, part, size, ended, tell), daemon=True)
         watch.start()
         try:
-            found = peer.host.call(peer_transfer.take, source.address, port, peer.tls, token, part, size)
-            return peer.host.call(files.finish_part, part, Path(target), sha256, found)
+            digest = peer.host.call(peer_transfer.take, source.address, port, peer.tls, token, part, size)
+            return peer.host.call(files.finish_part, part, Path(target), sha256, digest)
         except (RequorumError, OSError):
             return False
         finally:
             ended.set()
 
     try:
-        arrived = parallel_map(lambda pair: one(*pair), targets)
+        arrived = parallel_map(lambda pair: fetch(*pair), targets)
     finally:
         source.host.call(peer_transfer.withdraw, port)
     return [peer for (peer, _), done in zip(targets, arrived, strict=True) if not done]
 
 
-def _watch(host: Connection, part: Path, size: int, ended: threading.Event, tell: Tell) -> None:
-    """Tell how far a copy is that no byte of which passes through here."""
+def _watch(host: Connection, part: Path, size: int, ended: threading.Event, on_progress: Tell) -> None:
+    """Report the progress of a direct transfer by polling the size of the partial file."""
     while not ended.wait(0.5):
         with contextlib.suppress(RequorumError, OSError):
-            tell(host.name, host.call(files.size_if_there, part), size)
-    tell(host.name, size, size)
+            on_progress(host.name, host.call(files.size_if_there, part), size)
+    on_progress(host.name, size, size)
 
 
-def _stream(source: Connection, path: str, size: int, targets: list[_Target], tell: Tell) -> None:
+def _stream(source: Connection, path: str, size: int, targets: list[_Target], on_progress: Tell) -> None:
     start = min((target.offset for target in targets), default=size)
-    with source.read_from(path, start) as reading:
-        writers = [Task(functools.partial(_write, target, size, tell)) for target in targets]
+    with source.read_from(path, start) as reader:
+        writers = [Task(functools.partial(_write, target, size, on_progress)) for target in targets]
         offset = start
         try:
-            _widen(reading)
-            while offset < size and (block := reading.read(min(BLOCK, size - offset))):
+            _widen(reader)
+            while offset < size and (block := reader.read(min(BLOCK, size - offset))):
                 for target in targets:
                     _give(target, block[max(target.offset - offset, 0) :])
                 offset += len(block)
@@ -135,34 +140,34 @@ def _stream(source: Connection, path: str, size: int, targets: list[_Target], te
             for writer in writers:
                 writer.wait()
     if offset < size:
-        raise RequorumError(f"{source.name}: {path} broke off at {offset} of {size} bytes")
+        raise RequorumError(f"{source.name}: the transfer of {path} stopped after {offset} of {size} bytes")
     failed = [target for target in targets if target.fault]
     if failed:
-        first = failed[0].fault
-        if isinstance(first, RequorumError):
-            raise first
-        raise RequorumError(f"{failed[0].host.name}: {first}") from first
+        error = failed[0].fault
+        if isinstance(error, RequorumError):
+            raise error
+        raise RequorumError(f"{failed[0].host.name}: {error}") from error
 
 
 def _give(target: _Target, block: bytes | None) -> None:
-    """Hand a block to a target's writer; None ends it. Nothing for one that failed, or does not move."""
+    """Queue a block for a target's writer, or None to stop the writer. Failed and stalled targets are skipped."""
     if target.fault is not None:
         return
     try:
         target.blocks.put(block, timeout=STALL_SECONDS)
     except queue.Full:
-        target.fault = RequorumError(f"{target.host.name} takes no more bytes since {STALL_SECONDS:.0f} s")
+        target.fault = RequorumError(f"the transfer to {target.host.name} has stalled for {STALL_SECONDS:.0f} s")
 
 
-def _write(target: _Target, size: int, tell: Tell) -> None:
-    done = target.offset
+def _write(target: _Target, size: int, on_progress: Tell) -> None:
+    written = target.offset
     try:
-        with target.host.append_to(str(target.part)) as out:
-            _widen(out)
+        with target.host.append_to(str(target.part)) as stream:
+            _widen(stream)
             while (block := target.blocks.get(timeout=STALL_SECONDS * 2)) is not None:
-                out.write(block)
-                done += len(block)
-                tell(target.host.name, done, size)
+                stream.write(block)
+                written += len(block)
+                on_progress(target.host.name, written, size)
     except (OSError, RequorumError, queue.Empty) as err:
         target.fault = target.fault or err
         with contextlib.suppress(queue.Empty):
