@@ -16,7 +16,10 @@ def load(path: str) -> str:
     lines and indentation are removed to keep the command line short, so a multi-line string must not depend on them.
     """
     loader: Any = sys.modules[__name__].__spec__.loader  # type: ignore[union-attr]
-    source = loader.get_data(os.path.join(os.path.dirname(__file__), path))  # on a host, this reads from the bundle
+    try:
+        source = loader.get_data(os.path.join(os.path.dirname(__file__), path))  # on a host, this reads from the bundle
+    except OSError as err:  # callers would mistake an OSError for a missing file on the host
+        raise ImportError(f"cannot load requorum's script {path}: {err}") from err
     return "".join(
         load(line[2:]) if line.startswith(". ") and line.endswith(".sh") else f"{line}\n"
         for line in map(str.strip, source.decode().splitlines())

@@ -6,6 +6,8 @@ import subprocess
 import sys
 from pathlib import Path
 
+import pytest
+
 from requorum import shell_scripts
 from requorum.hosts.rpc import bundle
 from requorum.hosts.shell.connection import SHELL_FALLBACKS
@@ -28,6 +30,11 @@ def test_loaded_scripts_are_valid_and_self_contained():
         script = shell_scripts.load(path)
         assert "/scripts/" not in script, path
         subprocess.run(["sh", "-n", "-c", script], check=True)
+
+
+def test_a_missing_script_does_not_look_like_a_missing_host_file():
+    with pytest.raises(ImportError):
+        shell_scripts.load("hosts/scripts/missing.sh")
 
 
 def test_a_host_loads_scripts_from_the_bundle(tmp_path):

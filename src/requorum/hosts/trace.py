@@ -37,6 +37,8 @@ def _action(function: Callable[..., object], args: Sequence[object]) -> str:
     first, *rest = _words(function, args)
     if first.endswith(f".{function.__name__}"):
         return " ".join([function.__name__.replace("_", " "), *rest[:1]])
+    if any("\n" in word for word in rest[:2]):
+        return "run a script"
     return " ".join([Path(first).name, *[word for word in rest if not word.startswith("-")][:2]])
 
 
