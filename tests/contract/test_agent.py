@@ -267,7 +267,7 @@ def test_whoever_comes_next_waits_for_that_work(tmp_path: Path) -> None:
     (said,) = told
     assert "m1: waiting until" in said
     assert f"touch {mark}" in said
-    assert re.search(r"pid \d+, for \d+ s\); kill \d+ on m1 ends it", said)
+    assert re.search(r"pid \d+, running for \d+ s\); run `kill \d+` on m1", said)
     first.end()
     second.end()
 
@@ -294,7 +294,7 @@ def test_a_call_that_takes_too_long_is_never_repeated_beside_itself(
         assert first.call(flock.hold, (lock,), {}) is None
         # The real limit is a minute: only the number is another, all that acts on it is what runs in an outage.
         monkeypatch.setattr(timeouts, "USUAL_SECONDS", 0.3)
-        with pytest.raises(Lost, match="did not end within"):
+        with pytest.raises(Lost, match="timed out after"):
             first.call(net.healthy, (url, "", "", ""), {})
         assert not first.alive
         with pytest.raises(Lost):
@@ -324,7 +324,7 @@ def test_a_python_without_its_library() -> None:
         [sys.executable, "-I", "-c", broken, bundle.BOOT], capture_output=True, text=True, check=False
     )
     assert done.returncode == 97
-    assert done.stderr.startswith("requorum: its Python 3.")
+    assert done.stderr.startswith("requorum: Python 3.")
     assert "has no module pickle" in done.stderr
 
 

@@ -380,7 +380,7 @@ def test_what_is_ending_has_a_name(folder: Path) -> None:
     assert processes.command_of(child.pid) == "etcd"
     child.wait(5)
     assert processes.command_of(child.pid) == ""
-    assert processes.command_of(0) == "a process of another container"
+    assert processes.command_of(0) == "a process in another container"
 
 
 def test_ports(host: Connection) -> None:

@@ -304,7 +304,7 @@ def hint_of(address: Address, said: str) -> str:
 class Opener(Protocol):
     """A callable that starts a script as root on a host and returns its session."""
 
-    def __call__(self, script: str, words: Sequence[str]) -> Session: ...
+    def __call__(self, script: str, args: Sequence[str], /) -> Session: ...
 
 
 @contextlib.contextmanager
