@@ -25,6 +25,8 @@ SENT = (
     "etcdfiles/**/*.py",
     "evidence/__init__.py",
     "evidence/codes.py",
+    "evidence/comparisons.py",
+    "evidence/host.py",
     "evidence/leftovers.py",
     "evidence/model.py",
     "evidence/shutdown_record.py",
